@@ -40,6 +40,7 @@ tests:
       - {series: 'quorate_states_rebuilt_total{job="quorate", instance="a"}', values: '0x300'}
       - {series: 'quorate_audit_lines_lost_total{job="quorate", instance="a"}', values: '0x290 1x10'}
       - {series: 'quorate_backup_enabled{job="quorate", instance="a"}', values: '1x300'}
+      - {series: 'quorate_backup_gap{job="quorate", instance="a"}', values: '1x300'}
       - {series: 'quorate_backup_failing{job="quorate", instance="a"}', values: '1x300'}
       - {series: 'quorate_backup_timestamp_seconds{job="quorate", instance="a"}', values: '60x300'}
       - {series: 'quorate_certificate_expiry_timestamp_seconds{job="quorate", instance="a", flag="cert-file"}', values: '90000x300'}
@@ -71,6 +72,7 @@ tests:
           - {labels: '{alertname="QuorateCertificateExpires"}', value: 1}
           - {labels: '{alertname="QuorateAuditLinesLost"}', value: 1}
           - {labels: '{alertname="QuorateBackupOld"}', value: 1}
+          - {labels: '{alertname="QuorateBackupGap"}', value: 1}
           - {labels: '{alertname="QuorateBackupFailing"}', value: 1}
 
   - name: members without a target are missed, and replicas count for no majority

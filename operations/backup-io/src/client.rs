@@ -50,6 +50,8 @@ pub(crate) struct Connection {
     pub(crate) store: Box<dyn ObjectStore>,
     /// The store's directory, if it is local.
     pub(crate) directory: Option<PathBuf>,
+    /// Whether a write may create the directory of a timeline. If not, requests fail without it.
+    pub(crate) creates_folders: bool,
     pub(crate) reserve: Option<ReserveMemory>,
     pub(crate) envelope: Envelope,
     pub(crate) runtime: Runtime,
@@ -135,6 +137,21 @@ impl Connection {
         }
     }
 
+    /// Fails if the directory for an object is gone, and must not be created (BACKUP-19). An object
+    /// that seems to be missing may be on a volume that is not mounted.
+    fn check_folder(&self, name: &str) -> Result<(), BackupError> {
+        let Some(directory) = &self.directory else { return Ok(()) };
+        let (folder, _) = name.split_once('/').unwrap_or_default();
+        match folder.parse() {
+            Ok(id) if !self.creates_folders => {
+                require_directory(&directory.join(folder), BackupError::NoFolder(id))
+            }
+            Ok(_) | Err(_) => {
+                require_directory(directory, BackupError::NoDirectory(directory.clone()))
+            }
+        }
+    }
+
     async fn get(&self, name: &str, limit: SizeLimit) -> StoreResult {
         let object = self.request(name, limit).await;
         self.open(name, self.read(name, object).await, limit)
@@ -150,7 +167,7 @@ impl Connection {
             }
         }
         let object = match self.store.get(&name.into()).await {
-            Err(Error::NotFound { .. }) => return Ok(None),
+            Err(Error::NotFound { .. }) => return self.check_folder(name).map(|()| None),
             object => object.map_err(store_error)?,
         };
         limit.check_stored(name, object.meta.size)?;
@@ -198,12 +215,15 @@ impl Connection {
 
 impl StoreClient {
     async fn put(&self, name: String, content: Vec<u8>) -> StoreResult {
-        // Otherwise the write would create directories that everybody could read.
-        if let Some(directory) = &self.connection.directory {
+        let stored = self.connection.envelope.seal(&name, content);
+        // The library would create all missing directories, and let everybody read them.
+        self.connection.check_folder(&name)?;
+        if let Some(directory) = &self.connection.directory
+            && self.connection.creates_folders
+        {
             let (folder, _) = name.split_once('/').unwrap_or_default();
             create_private(&directory.join(folder))?;
         }
-        let stored = self.connection.envelope.seal(&name, content);
         let put = self.connection.store.put(&name.into(), PutPayload::from_iter(stored)).await;
         put.map(|_| Response::Done).map_err(store_error)
     }
@@ -232,6 +252,7 @@ impl StoreClient {
         let mut listing = Listing::new(after, max_names, on_progress);
         if let Some(directory) = &self.connection.directory {
             listing.add_local(directory, folder, EntryKind::Object)?;
+            self.connection.check_folder(folder)?;
             return Ok(listing.finish());
         }
         let mut objects = self.connection.store.list_with_offset(Some(&folder.into()), &offset);
@@ -262,6 +283,18 @@ fn is_special_file(path: &std::path::Path) -> bool {
     }
 }
 
+/// Fails with `missing` if nothing is at this path.
+pub(crate) fn require_directory(
+    path: &std::path::Path,
+    missing: BackupError,
+) -> Result<(), BackupError> {
+    match path.try_exists() {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(missing),
+        Err(error) => Err(BackupError::File(path.to_owned(), error)),
+    }
+}
+
 /// Creates a directory of a local backup, if it is missing. Only its owner can read it.
 pub(crate) fn create_private(directory: &std::path::Path) -> Result<(), BackupError> {
     let created = DirBuilder::new().recursive(true).mode(0o700).create(directory);
@@ -286,6 +319,7 @@ mod tests {
         Connection {
             store: Box::new(ThrottledStore::new(InMemory::new(), config)),
             directory: None,
+            creates_folders: true,
             reserve: None,
             envelope: Envelope::default(),
             runtime: runtime.enable_time().start_paused(true).build().unwrap(),

@@ -44,7 +44,9 @@ impl KeyCheck {
                 file.check_unchanged(&|_| Err(io::ErrorKind::TimedOut.into()))
             }
             // The system has refused the thread. The next call tries again.
-            Err(RecvTimeoutError::Disconnected) => Ok(()),
+            Err(RecvTimeoutError::Disconnected) => {
+                Err(BackupError::member("cannot start a thread to check the key file"))
+            }
         }
     }
 }

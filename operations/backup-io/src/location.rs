@@ -12,7 +12,7 @@ use quorate_backup::{BackupError, KeyFile, Repository};
 use tokio::runtime::Builder;
 
 use crate::buffer::ReserveMemory;
-use crate::client::{Connection, DOWNLOADS, StoreClient, create_private};
+use crate::client::{Connection, DOWNLOADS, StoreClient, create_private, require_directory};
 use crate::envelope::Envelope;
 use crate::provider::{Provider, check_proxies};
 use crate::secrets::{environment, store_error};
@@ -61,7 +61,37 @@ impl Location {
     /// # Errors
     /// As [`Self::check`]; [`BackupError::Store`] if a variable is missing.
     pub fn open(&self) -> Result<Repository, BackupError> {
-        self.connect(None)
+        self.connect(None, true)
+    }
+
+    /// As [`Self::open`], for a running member. No request creates the directory of a timeline
+    /// (BACKUP-19).
+    ///
+    /// # Errors
+    /// [`BackupError::NoDirectory`], and as [`Self::open`].
+    pub fn open_for_member(&self) -> Result<Repository, BackupError> {
+        if let Some(directory) = self.directory()? {
+            require_directory(directory, BackupError::NoDirectory(directory.to_owned()))?;
+        }
+        self.connect(None, false)
+    }
+
+    /// Creates a folder in a directory, and that directory if it is missing.
+    ///
+    /// # Errors
+    /// [`BackupError::File`], and as [`Self::check`].
+    pub fn create_folder(&self, name: &str) -> Result<(), BackupError> {
+        // Nothing is written without the key.
+        self.envelope()?;
+        let Some(directory) = self.directory()? else { return Ok(()) };
+        create_private(&directory.join(name))
+    }
+
+    /// The same text for all usual spellings of this location, on one line.
+    pub fn normalized_url(&self) -> String {
+        let path = self.directory().ok().flatten().and_then(|path| std::path::absolute(path).ok());
+        let url = path.map_or(self.url.clone(), |path| path.display().to_string());
+        url.trim_end_matches('/').escape_debug().to_string()
     }
 
     /// As [`Self::open`], but calls `reserve` before it allocates the stored bytes of an object,
@@ -71,10 +101,14 @@ impl Location {
     /// # Errors
     /// As [`Self::open`].
     pub fn open_reserving(&self, reserve: ReserveMemory) -> Result<Repository, BackupError> {
-        self.connect(Some(reserve))
+        self.connect(Some(reserve), true)
     }
 
-    fn connect(&self, reserve: Option<ReserveMemory>) -> Result<Repository, BackupError> {
+    fn connect(
+        &self,
+        reserve: Option<ReserveMemory>,
+        creates_folders: bool,
+    ) -> Result<Repository, BackupError> {
         // Idle threads take turns, so with tokio's 10 s, the uploads would keep many alive.
         let runtime = Builder::new_current_thread()
             .enable_all()
@@ -86,6 +120,7 @@ impl Location {
         let connection = Arc::new(Connection {
             store,
             directory,
+            creates_folders,
             reserve,
             envelope: self.envelope()?,
             runtime: runtime.map_err(|error| BackupError::File((&self.url).into(), error))?,

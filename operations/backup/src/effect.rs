@@ -8,14 +8,19 @@ use crate::backlog::Backlog;
 use crate::error::BackupError;
 use crate::expiry::Expiry;
 use crate::job::BackupJob;
+use crate::location_use::LocationUse;
 use crate::object::{Request, StoreResult};
 use crate::point::Point;
 
 /// What the driver must do next. Each variant names the [`Input`] that follows it.
 #[derive(Debug)]
 pub enum Effect {
-    /// Execute a request. Then `Response`.
+    /// Execute a request, which must not create a timeline's directory. Then `Response`.
     Store(Request),
+    /// Create the directory of this timeline, and that of the location. Then `Response`.
+    CreateFolder(TimelineId),
+    /// Set [`MemberView::location_use`], and make it durable. Then `Response`.
+    RecordUse(LocationUse),
     /// Wait until the member has applied all entries that are committed now. Then `Response`.
     ReadIndex,
     /// Propose this [`MemberChange::Branch`], and wait until it is applied or refused. Then
@@ -29,6 +34,9 @@ pub enum Effect {
     TakeFullCopy(BackupJob, TimelineId),
     /// Run this in the background. Then `Tick` at once, and `ExpiryEnded` during a later `Wait`.
     Expire(BackupJob, Expiry),
+    /// Run [`crate::Repository::find_missing_entry`] for this timeline in the background. Then
+    /// `Tick` at once, and `SearchEnded` during a later `Wait`.
+    SearchLog(BackupJob, TimelineId),
     /// Wait for any input other than `Response`. After this time, `Tick`.
     Wait(Duration),
     /// The writer has stopped.
@@ -46,8 +54,12 @@ pub enum Input {
     CopyEnded(BackupJob, Result<u64, BackupError>),
     /// The outcome of an expiry.
     ExpiryEnded(BackupJob, Result<(), BackupError>),
-    /// A verification has found corrupt objects.
-    Damaged,
+    /// The outcome of a search of the log.
+    SearchEnded(BackupJob, Result<Option<u64>, BackupError>),
+    /// A verification has found a problem. Has its [`crate::Verified::intact_from`].
+    Damaged(Option<u64>),
+    /// A verification has found a gap, or the operator has acknowledged one.
+    GapsChanged,
     /// The member shuts down.
     Stop,
 }
@@ -81,6 +93,10 @@ pub struct MemberView<'a> {
     pub cluster_id: u64,
     /// That of the applied state.
     pub ancestry: Ancestry,
+    /// What it has recorded about the location.
+    pub location_use: LocationUse,
+    /// See [`quorate_member::Consensus::backed_up`].
+    pub backed_up: u64,
     /// The positions of the applied entries in `log`.
     pub backlog: &'a Backlog,
     /// Its write-ahead log.

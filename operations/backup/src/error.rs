@@ -32,6 +32,16 @@ pub enum BackupError {
     /// The key file or a directory cannot be used.
     #[error("{}: {}", .0.display(), .1)]
     File(PathBuf, std::io::Error),
+    /// The directory of the location does not exist.
+    #[error("the directory {} does not exist: check that its volume is mounted", .0.display())]
+    NoDirectory(PathBuf),
+    /// A directory has lost the folder of this timeline (BACKUP-19).
+    #[error(
+        "this cluster's folder {0} is missing in the backup location: mount its volume, and the \
+         backup resumes. Only if you have deleted the backup on purpose, create that folder there, \
+         as the server's user"
+    )]
+    NoFolder(TimelineId),
     /// The object store is unreachable, or refuses a request. The text has no credentials.
     #[error("{0}")]
     Store(String),
@@ -113,6 +123,13 @@ pub enum BackupError {
         /// Names the record, and says what is wrong with it.
         damage: String,
     },
+    /// The heartbeats of this timeline have failed while it uploaded writes (FOLDER-4).
+    #[error(
+        "nothing shows whether the cluster of timeline {0} still runs, because it could not update \
+         its record: the store may forbid overwrites. Check that it is stopped, then use `quorate \
+         restore`"
+    )]
+    StaleRecord(TimelineId),
     /// The leader does not find what it, or the leader before it, has uploaded.
     #[error(
         "the backup location does not list the uploads up to {0}, so a restore would fail. If this \

@@ -1,4 +1,4 @@
-//! The state that a writer shares with one of its background jobs: a full copy or an expiry.
+//! The state that a writer shares with one of its background jobs, such as a full copy.
 //!
 //! A job blocks on the store, and a call that hangs cannot be interrupted. So the job only counts
 //! its steps here. The writer watches that count, and abandons a job that has stalled (`schedule`).
@@ -14,7 +14,7 @@ use crate::error::BackupError;
 use crate::object::{FULL, ObjectStore, Request, StoreResult};
 use crate::repository::Repository;
 
-/// A handle to one attempt at a full copy or an expiry. Its clones are equal.
+/// A handle to one attempt at a full copy, an expiry or a search. Its clones are equal.
 #[derive(Clone, Debug, Default)]
 pub struct BackupJob(Arc<Mutex<JobState>>);
 
@@ -120,8 +120,10 @@ impl ObjectStore for JobStore {
             job.begin_put(name, &request)?;
         }
         let response = store.execute_with_progress(request, &|| job.advance());
-        job.lock().has_failed |=
-            matches!(response, Err(BackupError::Store(_) | BackupError::File(..)));
+        job.lock().has_failed |= matches!(
+            response,
+            Err(BackupError::Store(_) | BackupError::File(..) | BackupError::NoFolder(_))
+        );
         job.advance();
         response
     }

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use quorate_store::codec::{DecodeError, Read, Wire};
 use quorate_store::{Timeline, wire};
 
-use crate::catalog::UploadEnd;
+use crate::catalog::{FullCopy, UploadEnd};
 use crate::config::WriterConfig;
 use crate::effect::{MemberRole, MemberView};
 use crate::error::BackupError;
@@ -27,6 +27,9 @@ use crate::object::{RECORD, Request, StoreResult};
 use crate::point::Point;
 use crate::repository::Repository;
 use crate::window::RestoreWindow;
+
+/// Heartbeats that fail for longer, while uploads succeed, are no passing fault of the store.
+const MAX_HEARTBEAT_LAG: Duration = Duration::from_mins(10);
 
 /// The result of reading a record.
 pub(crate) enum RecordObject {
@@ -118,6 +121,15 @@ impl Record {
 
     pub(crate) fn is_from_leader(&self) -> bool {
         self.wall_ms != 0 || self.uptime_us != 0
+    }
+
+    /// Whether clients' writes were uploaded long after this heartbeat. Its silence then means
+    /// nothing. An announcement has no time, but is older than the full `copy`.
+    pub(crate) fn has_missed(&self, upload: UploadEnd, copy: &FullCopy) -> bool {
+        let client_writes = self.last_upload.map_or(0, |recorded| recorded.client_writes);
+        let written_ms = if self.is_from_leader() { self.wall_ms } else { copy.point.time.0 };
+        let lag = Duration::from_millis(upload.point.time.0.saturating_sub(written_ms));
+        upload.client_writes > client_writes && lag > MAX_HEARTBEAT_LAG
     }
 
     /// Omits replaced timelines beyond [`MAX_TIMELINES`], which only rescues can accumulate. Those

@@ -129,6 +129,8 @@ pub(crate) struct Comparison {
     /// The overlapping chunks that are left to compare.
     pending: Vec<LogChunk>,
     later_chunks: usize,
+    /// The end of the last chunk, if that is corrupt.
+    pub(crate) corrupt_index: Option<u64>,
     /// The result so far.
     resumption: Resumption,
 }
@@ -162,6 +164,7 @@ impl Comparison {
             recorded,
             pending: Vec::new(),
             later_chunks: 0,
+            corrupt_index: None,
             resumption: Resumption::NewLog,
         }
     }
@@ -196,6 +199,7 @@ impl Comparison {
             return Ok(self.get_last(member));
         }
         if self.resumption == Resumption::NewLog {
+            self.corrupt_index = entries.is_none().then_some(chunk.end.index);
             let can_continue = entries.is_some() && member.backlog.get(chunk.end.index).is_some();
             self.resumption =
                 if can_continue { Resumption::After(chunk.end) } else { Resumption::Gap };

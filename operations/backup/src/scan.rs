@@ -112,7 +112,12 @@ impl Scan {
                 return Ok(Exchange::Send(Request::ListFolders(String::new())));
             }
             ScanState::ListFolders => {
-                self.choose_folders(&response?.names())?;
+                let folders = match response {
+                    // The member decides whether it is new, or not mounted (BACKUP-19).
+                    Err(BackupError::NoDirectory(_)) if self.applied_index.is_some() => Vec::new(),
+                    response => response?.names(),
+                };
+                self.choose_folders(&folders)?;
                 return Ok(self.read_next());
             }
             ScanState::ListOlderFolder(folder) => {

@@ -1,4 +1,4 @@
-//! Decides when a full copy or an expiry starts, and when one is abandoned.
+//! Decides when a full copy, an expiry or a search for gaps starts, and when one is abandoned.
 //!
 //! One job runs at a time. A job without progress is first reported, and later abandoned: the
 //! writer stops waiting for it, deletes its parts, and starts another one.
@@ -52,6 +52,8 @@ pub(crate) struct Schedule {
     next_expiry: Duration,
     /// The number of consecutive expiries that have failed, and the last error.
     expiry_failure: Option<(u32, BackupError)>,
+    /// The earliest time at which a search that has failed is repeated.
+    next_search: Duration,
     /// Corrupt objects were found, so older copies stay until there is a new one.
     is_damaged: bool,
 }
@@ -60,6 +62,7 @@ pub(crate) struct Schedule {
 pub(crate) enum JobKind {
     Copy,
     Expiry,
+    Search,
 }
 
 struct RunningJob {
@@ -121,20 +124,21 @@ impl Schedule {
     /// Starts one of the jobs that are due, unless one is running.
     pub(crate) fn maybe_start(
         &mut self,
-        is_copy_due: bool,
-        is_expiry_due: bool,
+        due: &[JobKind],
         now: Duration,
     ) -> Option<(JobKind, BackupJob)> {
         if self.running.is_some() || self.hung_jobs >= MAX_HUNG_JOBS {
             return None;
         }
-        let kind = match (is_copy_due, is_expiry_due) {
-            (false, false) => return None,
-            (false, true) => JobKind::Expiry,
-            // They take turns, so that neither can starve the other.
-            (true, true) if self.last_kind == Some(JobKind::Copy) => JobKind::Expiry,
-            (true, _) => JobKind::Copy,
+        // They take turns, so that none can starve another.
+        let order = match self.last_kind {
+            None | Some(JobKind::Search) => [JobKind::Copy, JobKind::Expiry, JobKind::Search],
+            Some(JobKind::Copy) => [JobKind::Expiry, JobKind::Search, JobKind::Copy],
+            Some(JobKind::Expiry) => [JobKind::Search, JobKind::Copy, JobKind::Expiry],
         };
+        let kind = order.into_iter().find(|kind| {
+            due.contains(kind) && (*kind != JobKind::Search || now >= self.next_search)
+        })?;
         let job = BackupJob::new(self.config.stall_timeout * (ABANDON_FACTOR << self.doublings));
         self.last_kind = Some(kind);
         self.running =
@@ -232,6 +236,17 @@ impl Schedule {
         }
     }
 
+    /// Returns the result of a search, unless it has failed or was abandoned.
+    pub(crate) fn search_ended<T>(
+        &mut self,
+        job: &BackupJob,
+        result: Result<T, BackupError>,
+        now: Duration,
+    ) -> Option<T> {
+        let running = self.end(job)?;
+        result.map_err(|error| self.fail(&running, error, now)).ok()
+    }
+
     /// Why a job is stuck or keeps failing.
     pub(crate) fn error(&self, now: Duration) -> Option<String> {
         if self.hung_jobs >= MAX_HUNG_JOBS {
@@ -278,6 +293,10 @@ impl Schedule {
                 self.has_expired = false;
                 self.next_expiry = now + backoff.max(self.config.retry_pause.0);
             }
+            JobKind::Search => {
+                tracing::warn!(%error, "could not check the backup for gaps");
+                self.next_search = now + backoff.max(self.config.retry_pause.0);
+            }
         }
     }
 
@@ -311,6 +330,7 @@ impl RunningJob {
         let name = match self.kind {
             JobKind::Copy => "the full copy",
             JobKind::Expiry => "deleting expired objects",
+            JobKind::Search => "the check for gaps",
         };
         BackupError::Stalled(name, (now - self.advanced).as_secs())
     }
@@ -336,7 +356,10 @@ mod tests {
         let now = seconds(second);
         schedule.watch(now);
         let is_copy_due = schedule.is_copy_due(None, now, UnixMs(0));
-        schedule.maybe_start(is_copy_due, schedule.is_expiry_due(false, now), now)
+        let mut due = Vec::new();
+        due.extend(is_copy_due.then_some(JobKind::Copy));
+        due.extend(schedule.is_expiry_due(false, now).then_some(JobKind::Expiry));
+        schedule.maybe_start(&due, now)
     }
 
     /// The first second at which a copy from second 0 is due, with an interval of 1,000 s.
@@ -445,8 +468,8 @@ mod tests {
         for (second, fails, is_reported) in [(0, true, false), (5, true, true), (10, false, false)]
         {
             let now = seconds(second);
-            let is_due = schedule.is_expiry_due(false, now);
-            let (_, job) = schedule.maybe_start(false, is_due, now).unwrap();
+            assert!(schedule.is_expiry_due(false, now));
+            let (_, job) = schedule.maybe_start(&[JobKind::Expiry], now).unwrap();
             let error = fails.then(|| BackupError::Store("denied".into()));
             schedule.expiry_ended(&job, error.map_or(Ok(()), Err), now);
             assert_eq!(schedule.error(now).is_some(), is_reported);

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use quorate_store::UnixMs;
 
+use crate::gaps::Gap;
 use crate::point::Point;
 use crate::sizes::Sizes;
 use crate::upload::Upload;
@@ -23,13 +24,24 @@ pub struct Progress {
     pub(crate) busy_since: Option<Duration>,
     /// Why the last round has failed; empty if it has succeeded.
     pub error: String,
-    /// See [`WriterStatus::lost_points`].
-    pub(crate) lost_points: Option<String>,
+    /// See [`WriterStatus::gap`].
+    pub(crate) gap: Option<Gap>,
+    pub(crate) confirmation: Confirmation,
     /// See [`WriterStatus::other_timeline`].
     pub(crate) other_timeline: Option<String>,
     /// See [`WriterStatus::invalid_object`].
     pub(crate) invalid_object: Option<String>,
     pub(crate) sizes: Sizes,
+}
+
+/// Whether a leader has found that its backup can be restored, and has searched it for gaps.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) enum Confirmation {
+    #[default]
+    Follower,
+    /// Not since this time.
+    Pending(Duration),
+    Confirmed,
 }
 
 /// The state of the backup when this member last wrote it (BACKUP-8). All numbers are 0 if it knows
@@ -42,8 +54,11 @@ pub struct WriterStatus {
     pub end: Point,
     /// Why uploads fail; empty if they succeed.
     pub error: String,
-    /// Says that restore points have vanished, and since when the backup is restorable.
-    pub lost_points: Option<String>,
+    /// The gap that the operator must acknowledge (BACKUP-20).
+    pub gap: Option<Gap>,
+    /// For how long this leader has lacked a full copy or its search for gaps. `None` once it has
+    /// both; zero on a follower.
+    pub unconfirmed_for: Option<Duration>,
     /// Describes another timeline in the location that a restore may take. Uploads continue.
     pub other_timeline: Option<String>,
     /// Describes an invalid object that the leader's last check has skipped (BACKUP-17).
@@ -81,7 +96,12 @@ impl Progress {
             copy,
             end,
             error,
-            lost_points: self.lost_points.clone(),
+            gap: self.gap.clone(),
+            unconfirmed_for: match self.confirmation {
+                Confirmation::Follower => Some(Duration::ZERO),
+                Confirmation::Pending(since) => Some(now.saturating_sub(since)),
+                Confirmation::Confirmed => None,
+            },
             other_timeline: self.other_timeline.clone(),
             invalid_object: self.invalid_object.clone(),
             restore,

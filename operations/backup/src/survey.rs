@@ -16,8 +16,8 @@ impl Repository {
     /// The end of the latest timeline of a whole location; `None` if it has no client's write.
     ///
     /// # Errors
-    /// [`BackupError::EndsEarly`], [`BackupError::UnknownEnd`], [`BackupError::NoCopy`], and those
-    /// of [`crate::Timelines::latest`] and of the store.
+    /// [`BackupError::EndsEarly`], [`BackupError::UnknownEnd`], [`BackupError::StaleRecord`],
+    /// [`BackupError::NoCopy`], and those of [`crate::Timelines::latest`] and of the store.
     pub fn survey(&self) -> Result<Option<Backup>, BackupError> {
         let timelines = self.timelines()?;
         if !timelines.has_writes() {
@@ -26,6 +26,13 @@ impl Repository {
         let latest = timelines.latest(RecoveryTarget::Latest)?.ok_or(BackupError::NoCopy)?;
         latest.check_end()?;
         latest.check_record()?;
+        if let Some(record) = &latest.record
+            && let Some(upload) = latest.last_upload
+            && let Some(copy) = latest.tail.copies.last()
+            && record.has_missed(upload, copy)
+        {
+            return Err(BackupError::StaleRecord(latest.id()));
+        }
         let end = RestorePoint {
             timeline: latest.id(),
             index: latest.end().expect("it has a full copy").index,

@@ -15,6 +15,7 @@ use quorate_planted::planted;
 use crate::config::{MISSED_HEARTBEATS, WriterConfig};
 use crate::effect::{Effect, MemberView};
 use crate::error::BackupError;
+use crate::location_use::LocationUse;
 use crate::object::{Exchange, Request, Response, StoreResult};
 use crate::prefix::add_prefix;
 use crate::record::Record;
@@ -45,6 +46,8 @@ pub(crate) struct TakeoverCheck {
     has_store_failed: bool,
     error: Option<String>,
     key_file_error: Option<String>,
+    /// The timeline whose objects a scan has last found.
+    pub(crate) seen_timeline: Option<TimelineId>,
 }
 
 #[derive(Default)]
@@ -155,8 +158,18 @@ impl TakeoverCheck {
         }
         let timeline = member.ancestry.timeline.as_ref();
         let Some(folder) = timeline.and_then(|timeline| timelines.get(timeline.id)) else {
+            // It has seen the folder before, so the leader is not just late (BACKUP-19).
+            if let LocationUse::Used(Some(id)) = member.location_use
+                && self.config.is_directory
+                && timeline.is_some_and(|timeline| timeline.id == id)
+            {
+                return Err(BackupError::NoFolder(id));
+            }
             return self.miss_leader(member);
         };
+        if !folder.is_empty() {
+            self.seen_timeline = Some(folder.id());
+        }
         if let Some(reason) = folder.key_error {
             return Err(BackupError::Key(reason));
         }

@@ -21,7 +21,9 @@ use crate::log::{LogEntries, Trailer};
 use crate::resume::TailListing;
 
 mod clocks;
+mod gaps;
 mod limits;
+mod location_use;
 mod members;
 mod older;
 mod proof;

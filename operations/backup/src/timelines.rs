@@ -125,6 +125,11 @@ impl Folder {
         self.last_index() > 0 || self.record.as_ref().is_none_or(Record::is_from_leader)
     }
 
+    /// Whether it has neither a record nor a listed object, like a directory that was just created.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.record.is_none() && self.record_damage.is_none() && self.last_index() == 0
+    }
+
     /// The number of clients' writes that it is known to have had, with those of its ancestors.
     pub fn client_writes(&self) -> u64 {
         let uploaded = self.last_upload.map_or(0, |upload| upload.client_writes);

@@ -8,7 +8,8 @@
 //!    +--------- Branching <-- Searching <-----+ the folder has a fork      Heartbeat
 //! ```
 //!
-//! A check needs no successful write to the store (BACKUP-13).
+//! In a new directory, `CreatingFolder` follows `Scanning`. Otherwise a check needs no successful
+//! write to the store (BACKUP-13).
 //!
 //! A branch is a command, so a leader that cannot commit writes no new folder, and every later
 //! leader continues the same one (FOLDER-3).
@@ -17,12 +18,13 @@ use std::mem;
 use std::time::Duration;
 
 use quorate_planted::{planted, test_assert};
-use quorate_store::{MemberChange, Timeline, TimelineId};
+use quorate_store::{MemberChange, Timeline, TimelineId, UnixMs};
 
 use crate::catalog::{LogChunk, UploadEnd};
 use crate::config::WriterConfig;
 use crate::effect::{Effect, MemberRole, MemberView};
 use crate::error::BackupError;
+use crate::gaps::{Coverage, missing_entries};
 use crate::limits::MAX_CHUNK_ENTRIES;
 use crate::log::{LogEntries, Trailer};
 use crate::object::{Exchange, Request, Response, StoreResult};
@@ -57,13 +59,17 @@ pub(crate) struct Uploader {
     pub(crate) other_timeline: Option<String>,
     /// Describes an invalid object that the last check has skipped.
     pub(crate) invalid_object: Option<String>,
-    /// See [`RestoreWindow::describe_loss`].
-    pub(crate) lost_points: Option<String>,
+    /// What the last check has found out about gaps.
+    pub(crate) coverage: Coverage,
+    /// The timeline whose objects this process has last found or written.
+    pub(crate) seen_timeline: Option<TimelineId>,
     /// The last upload, if the last check has not found it.
     pub(crate) unlisted: Option<Point>,
     pub(crate) heartbeat: Heartbeat,
     /// Whether the last check has shown that the folder has this cluster's log.
     has_passed_check: bool,
+    /// The last scan has found no valid record in that folder.
+    lacks_record: bool,
     check_began: Duration,
     next_check: Duration,
     /// Later writes may not be restorable from full copies up to this log index.
@@ -93,6 +99,7 @@ enum Phase {
     #[default]
     Idle,
     Scanning(Box<Scan>),
+    CreatingFolder,
     Listing(TailListing),
     CatchingUp(Tail),
     Comparing(Box<Comparison>),
@@ -133,6 +140,12 @@ impl Uploader {
         self.damaged_index = index;
     }
 
+    /// Notes that objects are corrupt, up to the first full copy at or after `first_index`.
+    pub(crate) fn note_damage(&mut self, first_index: u64, wall: UnixMs) {
+        self.window.note_damage(first_index, wall);
+        self.coverage.loss = self.window.loss;
+    }
+
     /// Makes the next round check the repository.
     pub(crate) fn check_soon(&mut self) {
         self.next_check = Duration::ZERO;
@@ -166,8 +179,12 @@ impl Uploader {
             Phase::Idle => self.first_phase(member)?,
             Phase::Scanning(scan) => match scan.step(response)? {
                 Exchange::Send(request) => return Ok(Exchange::Send(Effect::Store(request))),
-                Exchange::Done(timelines) => self.end_scan(&timelines)?,
+                Exchange::Done(timelines) => return self.end_scan(&timelines, member),
             },
+            Phase::CreatingFolder => {
+                response?;
+                self.begin_listing()
+            }
             Phase::Listing(listing) => match listing.step(response)? {
                 Exchange::Send(request) => return self.send(request),
                 Exchange::Done(tail) => return self.catch_up(tail, member),
@@ -181,6 +198,9 @@ impl Uploader {
                 Exchange::Send(request) => return self.send(request),
                 Exchange::Done(resumption) => {
                     let tail = mem::take(&mut comparison.tail);
+                    if let Some(index) = comparison.corrupt_index {
+                        self.note_damage(index, member.applied.time);
+                    }
                     self.end_comparison(&tail, resumption, member)?
                 }
             },
@@ -246,23 +266,46 @@ impl Uploader {
     }
 
     /// Checks that the cluster may write to the location, and begins to list its folder.
-    fn end_scan(&mut self, timelines: &Timelines) -> Result<Phase, BackupError> {
+    fn end_scan(
+        &mut self,
+        timelines: &Timelines,
+        member: &MemberView<'_>,
+    ) -> Result<Exchange<Upload, Effect>, BackupError> {
         self.other_timeline = None;
         self.invalid_object.clone_from(&timelines.invalid_object);
         let is_allowed = self.has_uploaded || self.config.may_share_location;
         timelines.check_access(&self.timeline, is_allowed)?;
         self.other_timeline = timelines.describe_rival(&self.timeline);
-        let record = timelines.get(self.timeline.id).and_then(|folder| folder.record.as_ref());
+        let id = self.timeline.id;
+        let folder = timelines.get(id);
+        let needs_directory = self.config.is_directory && folder.is_none();
+        if needs_directory && !member.location_use.may_create(id, timelines) {
+            return Err(BackupError::NoFolder(id));
+        }
+        if folder.is_some_and(|folder| !folder.is_empty()) {
+            self.seen_timeline = Some(id);
+        }
+        self.lacks_record = folder.is_none_or(|folder| folder.record.is_none());
+        if needs_directory {
+            self.phase = Phase::CreatingFolder;
+            return Ok(Exchange::Send(Effect::CreateFolder(id)));
+        }
+        let record = folder.and_then(|folder| folder.record.as_ref());
         if let Some(record) = record {
             self.note_upload(record.last_upload);
             self.heartbeat.confirm(record.confirmed.0);
             // Other leaders may have checked the folder, or deleted expired copies.
             if self.position.is_none() {
-                self.window = record.window;
+                self.window.adopt(record.window);
             }
         }
+        self.phase = self.begin_listing();
+        self.step(Ok(Response::Done), member)
+    }
+
+    fn begin_listing(&self) -> Phase {
         let uploaded_index = self.last_upload.map_or(0, |upload| upload.point.index);
-        Ok(Phase::Listing(TailListing::new(record.is_none(), uploaded_index)))
+        Phase::Listing(TailListing::new(self.lacks_record, uploaded_index))
     }
 
     fn catch_up(
@@ -362,7 +405,16 @@ impl Uploader {
         if copy.is_none() && restorable_index < mem::take(&mut self.promised_index) {
             self.window.note_loss(member.applied.index + 1, wall);
         }
-        self.lost_points = self.window.describe_loss(&tail.listed_copies);
+        // Without the record, only this member's files show that there was a backup (BACKUP-19).
+        let is_empty = self.lacks_record && tail.listed_copies.is_empty() && catalog.log.is_empty();
+        if is_empty && member.location_use.expects(self.timeline.id) {
+            self.window.note_loss(0, wall);
+        }
+        self.coverage = Coverage {
+            copies: tail.listed_copies.clone(),
+            missing_index: last_missing_entry(tail, end),
+            loss: self.window.loss,
+        };
     }
 
     /// Sends the next chunk of an upload, if there is one.
@@ -381,6 +433,7 @@ impl Uploader {
         if position.end.index >= upload.end.index {
             self.phase = Phase::Idle;
             self.has_uploaded = true;
+            self.seen_timeline = Some(self.timeline.id);
             if member.role == MemberRole::Leader {
                 self.heartbeat.confirm(Some(upload.end));
             }
@@ -412,6 +465,14 @@ impl Uploader {
         self.phase = Phase::Uploading(upload, is_last.then_some(upload_end));
         self.send(LogEntries::put(&chunk, content, is_last.then_some(upload.trailer)))
     }
+}
+
+/// The last entry after the newest full copy that the log lacks, if it continues after `end`.
+fn last_missing_entry(tail: &Tail, end: Point) -> Option<u64> {
+    let copy = tail.listed_copies.last()?;
+    let mut chunks = tail.catalog.log.clone();
+    chunks.push(LogChunk { first: end.index + 1, end, writer: 0 });
+    missing_entries(copy.index, &chunks).last().map(|entries| *entries.end())
 }
 
 fn begin_upload(member: &MemberView<'_>) -> Result<Phase, BackupError> {

@@ -15,6 +15,9 @@ pub struct Verified {
     pub revision: u64,
     /// Empty if everything is intact.
     pub problems: Vec<String>,
+    /// If objects are corrupt: those from the first full copy with at least this log index on are
+    /// not.
+    pub intact_from: Option<u64>,
 }
 
 /// Rebuilds the state of each full copy, checks each log chunk, and restores the last moment into
@@ -53,9 +56,10 @@ pub fn verify<D: Disk>(
     let oldest = repository.copies()?.first().map(|copy| copy.point);
     errors.retain(|(point, _)| oldest.is_none_or(|oldest| oldest.index <= point.index));
     let mut problems: Vec<_> = errors.iter().map(|(_, error)| error.to_string()).collect();
+    let intact_from = errors.iter().map(|(point, _)| point.index + 1).max();
     let revision = revision.unwrap_or_else(|error| {
         problems.push(format!("the trial restore failed: {error}"));
         0
     });
-    Ok(Verified { catalog, revision, problems })
+    Ok(Verified { catalog, revision, problems, intact_from })
 }

@@ -9,10 +9,6 @@ use std::time::Duration;
 use quorate_store::{UnixMs, wire};
 
 use crate::point::Point;
-use crate::target::rfc3339;
-
-/// A loss is reported for this long, or until it would have expired anyway.
-const REPORT_PERIOD: Duration = Duration::from_secs(24 * 3600);
 
 /// How far back a folder should reach. The record passes it on to the next leader.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -21,14 +17,15 @@ pub(crate) struct RestoreWindow {
     oldest_copy: u64,
     /// The retention at that check, by which copies may have expired since.
     retention_ms: Option<u64>,
-    loss: Option<Loss>,
+    pub(crate) loss: Option<Loss>,
 }
 
+/// The last loss of objects. `gaps` decides whether it is still reported.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-struct Loss {
-    noticed_ms: u64,
+pub(crate) struct Loss {
+    pub(crate) noticed_ms: u64,
     /// The backup is complete from the first full copy with at least this log index on.
-    first_index: u64,
+    pub(crate) first_index: u64,
 }
 
 wire! { struct RestoreWindow { oldest_copy, retention_ms, loss } }
@@ -48,26 +45,26 @@ impl RestoreWindow {
         }
         self.oldest_copy = oldest.map_or(0, |copy| copy.index);
         self.retention_ms = retention.map(|retention| retention.as_millis() as u64);
-        let period = retention.map_or(REPORT_PERIOD, |retention| retention.min(REPORT_PERIOD));
-        self.loss.take_if(|loss| age(loss.noticed_ms, wall) > period);
+    }
+
+    /// Continues from the record, which may lack a loss that this process has noticed since.
+    pub(crate) fn adopt(&mut self, recorded: Self) {
+        let losses = self.loss.into_iter().chain(recorded.loss);
+        let loss = losses.max_by_key(|loss| (loss.first_index, loss.noticed_ms));
+        *self = Self { loss, ..recorded };
     }
 
     /// Notes that points before the full copy at or after `first_index` are gone.
     pub(crate) fn note_loss(&mut self, first_index: u64, wall: UnixMs) {
-        tracing::warn!("restore points have vanished from the backup location");
         let first_index = first_index.max(self.loss.map_or(0, |loss| loss.first_index));
         self.loss = Some(Loss { noticed_ms: wall.0, first_index });
     }
 
-    /// The finding, if there was a recent loss.
-    pub(crate) fn describe_loss(&self, copies: &[Point]) -> Option<String> {
-        let loss = self.loss?;
-        let rest = match copies.iter().find(|copy| copy.index >= loss.first_index) {
-            Some(first) => format!("It is restorable since {first}"),
-            None => "It is restorable again after the next full copy".to_owned(),
-        };
-        let noticed = rfc3339(UnixMs(loss.noticed_ms));
-        Some(format!("objects were deleted or lost before their time, as of {noticed}. {rest}"))
+    /// As [`Self::note_loss`] for corrupt objects, which are found again and again.
+    pub(crate) fn note_damage(&mut self, first_index: u64, wall: UnixMs) {
+        if self.loss.is_none_or(|loss| loss.first_index < first_index) {
+            self.note_loss(first_index, wall);
+        }
     }
 }
 

@@ -291,6 +291,7 @@ const RESOURCES: &[Case] = &[
     ("connections were closed", |site| site.status(2).evicted_connections = 3),
     ("a clock is behind", |site| site.member(2).clock_ahead_ms = -1_500),
     ("a certificate expires soon", |site| site.status(2).certificates[0].days_left = 29),
+    ("a certificate has expired", |site| site.status(2).certificates[0].days_left = -1),
 ];
 
 /// Mistakes in the settings, and the phases of a migration.
@@ -353,6 +354,12 @@ const BACKUPS: &[Case] = &[
         site.backup(1).invalid_object = "object f1/record is corrupt".into();
     }),
     ("the backup has lost objects", |site| site.backup(1).lost_points = "up to revision 9".into()),
+    ("the first full copy has just begun", |site| site.backup(1).unconfirmed_ms = 1_000),
+    ("the first full copy takes long", |site| site.backup(1).unconfirmed_ms = 20_000),
+    ("the search for gaps takes long", |site| {
+        site.backup(1).complete_at = 1;
+        site.backup(1).unconfirmed_ms = 20_000;
+    }),
     ("the backup has another timeline", |site| {
         site.backup(1).other_timeline = "the backup location has timeline c1".into();
     }),

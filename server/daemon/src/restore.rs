@@ -52,7 +52,7 @@ pub(crate) fn restore_founder(
     plan: &Plan,
     path: &Path,
 ) -> Result<String, RestoreError> {
-    let location = location.create()?;
+    let location = location.open()?;
     let source = point.timeline;
     let settings = RestoreSettings {
         protects_clients: true,

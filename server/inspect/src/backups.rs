@@ -22,7 +22,7 @@ static TURN: Semaphore = Semaphore::const_new(1);
 impl InspectApi<'_> {
     /// Answers `BackupPeriods`.
     pub(crate) async fn backup_periods(&self) -> Result<BackupPeriodsResponse, Status> {
-        let listing = self.backups(BackupsRequest { verify: false }).await?;
+        let listing = self.backups(BackupsRequest::default()).await?;
         Ok(BackupPeriodsResponse {
             header: listing.header,
             periods: listing.periods,
@@ -37,6 +37,13 @@ impl InspectApi<'_> {
                 "continuous backup is off on this member: start all members with --backup-to";
             return Err(Status::failed_precondition(reason));
         };
+        // That would also accept future gaps.
+        let last_index = self.api.node.cluster().status().committed;
+        if request.acknowledge.is_some_and(|gap| gap.first_index > last_index + 1) {
+            return Err(Status::failed_precondition(
+                "the gap is beyond the end of this member's log",
+            ));
+        }
         let turn = TURN.acquire().await;
         let node = self.api.node.clone();
         let ancestry = node.backups().ancestry().await;
@@ -50,7 +57,7 @@ impl InspectApi<'_> {
         // Not a thread of the runtime, which would delay a shutdown.
         std::thread::spawn(move || {
             // The client may have disconnected.
-            let _ = sender.send(read(&node, &config.location, &ancestry, request.verify, reserve));
+            let _ = sender.send(read(&node, &config.location, &ancestry, request, reserve));
             // The thread holds these, because it keeps running if the call is canceled.
             drop((turn, reservations));
         });
@@ -66,10 +73,13 @@ fn read(
     node: &Node,
     location: &Location,
     ancestry: &Ancestry,
-    verify: bool,
+    request: BackupsRequest,
     reserve: ReserveMemory,
 ) -> Result<BackupsResponse, BackupError> {
-    let (catalog, restored_revision, problems) = if verify {
+    if let Some(gap) = request.acknowledge {
+        node.backups().acknowledge_gap(location, ancestry, gap)?;
+    }
+    let (catalog, restored_revision, problems) = if request.verify {
         let verified = node.backups().verify_backup(location, ancestry, reserve)?;
         (verified.catalog, verified.revision, verified.problems)
     } else {

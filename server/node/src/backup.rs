@@ -7,18 +7,22 @@
 //! Source: docs/decisions/014-backups.md.
 
 mod copy;
+mod locations;
 pub(crate) mod thread;
 
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
-use quorate_backup::{Backlog, BackupError, Input, MemberRole, Progress, Verified, WriterStatus};
+use quorate_backup::{
+    Backlog, BackupError, GapId, Input, MemberRole, Progress, Verified, WriterStatus,
+};
 use quorate_backup_io::{Location, ReserveMemory, ScratchDisk};
 use quorate_net::redact;
-use quorate_proto::inspect::BackupStatus;
+use quorate_proto::inspect::{BackupGap, BackupStatus};
 use quorate_store::Ancestry;
 
+pub use self::locations::load_location_use;
 use crate::base::Base;
 use crate::mutex::Mutex;
 use crate::process::wall_clock;
@@ -59,8 +63,16 @@ impl Backups {
         let location = &self.base.process.config().backup.as_ref()?.location;
         let now = self.started.elapsed();
         let wall = wall_clock();
-        let WriterStatus { copy, end, error, lost_points, other_timeline, invalid_object, restore } =
-            self.progress.lock().status(now, wall);
+        let WriterStatus {
+            copy,
+            end,
+            error,
+            gap,
+            unconfirmed_for,
+            other_timeline,
+            invalid_object,
+            restore,
+        } = self.progress.lock().status(now, wall);
         let (restore_bytes, restore_time) = restore;
         Some(BackupStatus {
             url: location.url.clone(),
@@ -73,7 +85,13 @@ impl Backups {
             error: redact(&error).into_owned(),
             other_timeline: other_timeline.unwrap_or_default(),
             invalid_object: invalid_object.unwrap_or_default(),
-            lost_points: lost_points.unwrap_or_default(),
+            gap: gap.as_ref().map(|gap| BackupGap {
+                first_index: gap.id.first_index,
+                noticed_at: gap.id.noticed_ms,
+            }),
+            lost_points: gap.map(|gap| gap.description).unwrap_or_default(),
+            is_confirmed: unconfirmed_for.is_none(),
+            unconfirmed_ms: unconfirmed_for.map_or(0, |time| time.as_millis().max(1) as u64),
         })
     }
 
@@ -106,7 +124,7 @@ impl Backups {
         let repository = location.open_reserving(reserve)?.of_cluster(ancestry)?;
         let mut verified = quorate_backup::verify(&repository, &mut journal)?;
         if !verified.problems.is_empty() {
-            self.notify(Input::Damaged);
+            self.notify(Input::Damaged(verified.intact_from));
         }
         // By index, because not every write has a revision.
         let last = verified.catalog.last_index();
@@ -116,7 +134,35 @@ impl Backups {
                  {uploaded}"
             ));
         }
+        let config = self.base.process.config().backup.as_ref();
+        let retention = config.and_then(|config| config.retention);
+        if let Some(gap) = repository.gap_in(&verified.catalog, wall_clock(), retention)? {
+            self.notify(Input::GapsChanged);
+            verified.problems.push(format!(
+                "the backup has lost restore points: {}. To accept that, run `quoratectl backup \
+                 acknowledge`",
+                gap.description
+            ));
+        }
         Ok(verified)
+    }
+
+    /// Records in the backup of the cluster with this ancestry that the operator accepts a gap.
+    /// Blocks.
+    ///
+    /// # Errors
+    /// Those of the location.
+    pub fn acknowledge_gap(
+        &self,
+        location: &Location,
+        ancestry: &Ancestry,
+        gap: BackupGap,
+    ) -> Result<(), BackupError> {
+        let id = GapId { first_index: gap.first_index, noticed_ms: gap.noticed_at };
+        location.open_for_member()?.of_cluster(ancestry)?.acknowledge(id)?;
+        tracing::info!(first_index = id.first_index, "a client acknowledged a gap in the backup");
+        self.notify(Input::GapsChanged);
+        Ok(())
     }
 
     fn notify(&self, input: Input) {

@@ -18,8 +18,8 @@ const MIN_POOL_REQUESTS: u64 = 12;
 /// The memory of an entry in the backlog of the backup, with unused capacity, in bytes.
 const BACKLOG_ENTRY_BYTES: u64 = 48;
 
-/// The limit on a member's anonymous memory. Its methods return shares of it. Each queue also has
-/// a fixed limit, which applies from about 4 GiB on.
+/// The limit on a member's anonymous memory. Its methods return shares of it. Each queue but the
+/// backup's also has a fixed limit, which applies from about 4 GiB on.
 #[derive(Clone, Copy, Debug)]
 pub struct MemoryBudget {
     /// The limit, in bytes.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 pub use quorate_audit::AuditConfig;
 pub use quorate_auth::{JwtKeys, LoginConfig, TokenKind};
+use quorate_backup::LocationUse;
 use quorate_backup_io::Location;
 use quorate_member::{AutoCompaction, KindPolicy};
 use quorate_net::Url;
@@ -131,6 +132,8 @@ pub struct BackupConfig {
     pub location: Location,
     /// As [`quorate_backup::WriterConfig::may_share_location`]. No flag sets it.
     pub may_share_location: bool,
+    /// What the data directory says about the location. No flag sets it.
+    pub location_use: LocationUse,
     /// Time between full copies; at least 1 s.
     pub interval: Duration,
     /// How far back a restore must be possible. `None`: nothing expires.

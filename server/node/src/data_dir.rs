@@ -30,6 +30,8 @@ pub const NESTED: &str = "member/quorate";
 const ETCD_MARKER: &str = "member";
 /// The settings with which the server last started. It stays when a member's files are moved.
 pub const SETTINGS_FILE: &str = "server-settings";
+/// The backup locations that the server has used. It stays if the member's files are moved aside.
+pub const BACKUP_LOCATIONS_FILE: &str = "backup-locations";
 /// The subdirectory in which the files are written, until all of them are complete.
 const UNFINISHED: &str = "importing";
 const IDENTITY: &str = "identity";
@@ -152,6 +154,7 @@ fn is_auxiliary(name: &OsStr) -> bool {
     let name = name.to_string_lossy();
     ["lost+found", LOCK_FILE, "fixtures", AGREEMENT_FILE, MOVED_MARKER].contains(&&name[..])
         || name.starts_with(SETTINGS_FILE)
+        || name.starts_with(BACKUP_LOCATIONS_FILE)
         || name.starts_with(MOVED)
         || name.starts_with(RESCUE)
         || name == AUDIT_MARKER

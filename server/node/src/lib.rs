@@ -79,7 +79,7 @@ mod waiters;
 mod wire;
 
 pub use activity::{Activity, NoAnswer};
-pub use backup::Backups;
+pub use backup::{Backups, load_location_use};
 pub use budget::MemoryBudget;
 pub use clients::Clients;
 pub use cluster::Cluster;

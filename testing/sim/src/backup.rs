@@ -3,7 +3,7 @@
 //!
 //! `driver` performs the effects of the writers, as `quorate_node::backup` does, on the store in
 //! `bucket`. `audit` restores the moments that a status has called restorable, and compares them
-//! with the model. `jobs` hangs a copy or fills the store.
+//! with the model. `jobs` hangs a copy or fills the store, and `gaps` unmounts it.
 //!
 //! The writers have two kinds of clusters below them. In `raft`, they run on the members of a
 //! `crate::cluster`. Otherwise a cluster is only one committed log (`history`), which its members
@@ -15,6 +15,7 @@ mod bucket;
 mod clone;
 mod driver;
 mod faults;
+mod gaps;
 mod history;
 mod jobs;
 mod member;

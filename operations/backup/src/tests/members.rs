@@ -7,7 +7,7 @@ use quorate_store::{MemberChange, Replaced};
 
 use super::*;
 
-/// A member's process, which has the whole log. Full copies never end.
+/// A member's process. Full copies never end.
 pub(super) struct Process {
     pub(super) writer: BackupWriter,
     second: u64,
@@ -15,6 +15,10 @@ pub(super) struct Process {
     /// The cluster commits no command.
     has_lost_quorum: bool,
     is_read_only: bool,
+    pub(super) location_use: LocationUse,
+    pub(super) backed_up: u64,
+    /// Its log lacks the entries before this one.
+    pub(super) first_index: usize,
 }
 
 pub(super) fn leader() -> Process {
@@ -26,6 +30,9 @@ pub(super) fn leader() -> Process {
         role: MemberRole::Leader,
         has_lost_quorum: false,
         is_read_only: false,
+        location_use: LocationUse::None,
+        backed_up: 0,
+        first_index: 2,
     }
 }
 
@@ -50,12 +57,13 @@ impl Process {
     /// Runs a round, in which a check is due, and returns its error.
     pub(super) fn round(&mut self, source: &Source, owner: &mut Timeline) -> String {
         let backlog = Backlog::new(usize::MAX);
-        for (index, data) in (0..).zip(source.log.0.clone()).skip(2) {
+        for (index, data) in (0..).zip(source.log.0.clone()).skip(self.first_index) {
             let location = Some(EntryAt { segment: index as u32, offset: 0 });
             backlog.add(&[Committed { index, term: 1, data, location }]);
         }
         self.second += 10;
         let mut input = Input::Tick;
+        let mut has_ended = false;
         loop {
             let member = MemberView {
                 now: Duration::from_secs(self.second),
@@ -66,6 +74,8 @@ impl Process {
                 cluster_time: source.state_machine.time(),
                 cluster_id: 7,
                 ancestry: source.ancestry(owner),
+                location_use: self.location_use,
+                backed_up: self.backed_up,
                 backlog: &backlog,
                 log: &source.log,
             };
@@ -81,12 +91,51 @@ impl Process {
                     owner.id = id;
                     Ok(Response::Done)
                 }
-                Effect::ReadIndex | Effect::CheckKey => Ok(Response::Done),
-                Effect::TakeFullCopy(..) | Effect::Expire(..) | Effect::Wait(_) | Effect::Exit => {
-                    return self.writer.progress().error.clone();
+                Effect::RecordUse(location_use) => {
+                    self.location_use = location_use;
+                    Ok(Response::Done)
                 }
+                Effect::CreateFolder(_) | Effect::ReadIndex | Effect::CheckKey => {
+                    Ok(Response::Done)
+                }
+                Effect::SearchLog(job, timeline) => {
+                    let result = source.location.timeline(timeline).find_missing_entry();
+                    input = Input::SearchEnded(job, result);
+                    continue;
+                }
+                Effect::Expire(job, _) => {
+                    input = Input::ExpiryEnded(job, Ok(()));
+                    continue;
+                }
+                Effect::TakeFullCopy(..) | Effect::Wait(_) => {
+                    // A member records the use of its location between rounds.
+                    input = Input::Tick;
+                    if std::mem::replace(&mut has_ended, true) {
+                        return self.writer.progress().error.clone();
+                    }
+                    continue;
+                }
+                Effect::Exit => unreachable!("it is never stopped"),
             });
         }
+    }
+
+    pub(super) fn with_object_store(self) -> Self {
+        Self { writer: BackupWriter::new(WriterConfig::default()), ..self }
+    }
+
+    pub(super) fn with_retention(self, retention: Duration) -> Self {
+        let config = WriterConfig { retention: Some(retention), ..WriterConfig::default() };
+        Self { writer: BackupWriter::new(config), ..self }
+    }
+
+    /// The next process of the same member.
+    pub(super) fn restarted(&self) -> Self {
+        Self { location_use: self.location_use, ..leader() }
+    }
+
+    pub(super) fn gap(&self) -> Option<Gap> {
+        self.writer.progress().gap.clone()
     }
 }
 
@@ -94,7 +143,7 @@ fn folders(source: &Source) -> Vec<TimelineId> {
     source.location.timelines().unwrap().iter().map(Folder::id).collect()
 }
 
-fn delete(source: &Source, suffix: &str) {
+pub(super) fn delete(source: &Source, suffix: &str) {
     source.store.0.borrow_mut().retain(|name, _| !name.ends_with(suffix));
 }
 
@@ -188,13 +237,13 @@ fn a_leader_reports_full_copies_that_vanish_before_their_time() {
     let mut owner = Timeline::new(FIRST);
     let mut process = leader();
     assert_eq!(process.round(&source, &mut owner), "");
-    assert_eq!(process.writer.progress().lost_points, None);
+    assert_eq!(process.gap(), None);
     delete(&source, &source.catalog().copies[0].name());
     source.write_up_to(31, 0);
     // The next leader learns of the loss from the record.
     for mut process in [process, leader()] {
         assert_eq!(process.round(&source, &mut owner), "");
-        let finding = process.writer.progress().lost_points.clone().unwrap();
+        let finding = process.gap().unwrap().description;
         assert!(finding.contains("restorable since revision 15 "), "{finding}");
     }
 }
@@ -202,10 +251,10 @@ fn a_leader_reports_full_copies_that_vanish_before_their_time() {
 /// Another cluster may take a location that was emptied, but does not lock its owner out
 /// (FOLDER-3).
 #[test]
-fn a_leader_continues_after_all_its_objects_were_deleted() {
+fn a_leader_continues_after_all_its_objects_were_deleted_in_an_object_store() {
     let source = one_write();
     let mut owner = cluster(1);
-    let mut process = leader();
+    let mut process = leader().with_object_store();
     assert_eq!(process.round(&source, &mut owner), "");
     delete(&source, "");
     assert_eq!(leader().round(&source, &mut cluster(2)), "");
@@ -249,6 +298,24 @@ fn a_follower_reports_a_directory_in_which_it_does_not_see_the_leader() {
     assert_eq!(errors[0], "");
     assert!(errors[5].contains("does not see the leader's uploads"), "{errors:?}");
     assert!(separate.store.0.borrow().is_empty(), "BACKUP-14");
+}
+
+/// FOLDER-4: founders would take a running cluster for a lost one.
+#[test]
+fn a_backup_whose_record_cannot_be_overwritten_is_not_restored_unattended() {
+    let mut source = Source::filled();
+    assert_eq!(leader().round(&source, &mut Timeline::new(FIRST)), "");
+    for (clock, is_refused) in [(60_000, false), (3_600_000, true)] {
+        source.clock = clock;
+        source.write_up_to(source.now().revision + 1, 0);
+        source.upload();
+        let survey = source.location.survey();
+        assert_eq!(
+            matches!(survey, Err(BackupError::StaleRecord(FIRST))),
+            is_refused,
+            "{survey:?}"
+        );
+    }
 }
 
 /// Otherwise only the followers would report a problem, because they see no heartbeats.

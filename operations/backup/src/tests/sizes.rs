@@ -157,6 +157,8 @@ fn an_upload_of_too_many_entries_for_one_chunk_is_split() {
             cluster_time: ClusterTime(0),
             cluster_id: 7,
             ancestry: source.ancestry(&Timeline::new(FIRST)),
+            location_use: LocationUse::None,
+            backed_up: 0,
             backlog: &backlog,
             log: &source.log,
         };

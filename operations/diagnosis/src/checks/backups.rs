@@ -10,21 +10,25 @@ use crate::finding::Check;
 const SUSPECT_LEADER_ADVICE: &str = "the leader may be the one that differs. Check that it has the \
     shared location mounted, and compare each member's key file with the copy that you have saved. \
     Keep the leader's key file: the backup so far needs it. To change the key, restart all members \
-    with an empty --backup-to location";
+    with a new --backup-to location";
 
 const INVALID_OBJECT_ADVICE: &str = "the backup continues without it. Check this cluster's \
     timeline with `quoratectl backup verify`, and find out who else can write to the location. If \
     no cluster needs the object, move it out of the location";
 
-const LOST_POINTS_ADVICE: &str = "new writes are backed up, and `quoratectl backup list` shows \
-    what can be restored. Find out what has deleted the objects, such as a lifecycle rule. This \
-    warning ends after a day";
+const LOST_POINTS_ADVICE: &str = "`quoratectl backup list` shows what can be restored. Find the \
+    cause, such as an outage of the location or a lifecycle rule. To accept the loss, run \
+    `quoratectl backup acknowledge`";
+
+/// Time that a new leader has to confirm the backup, in milliseconds.
+const MAX_UNCONFIRMED_MS: u64 = 20_000;
 
 pub(super) fn check(cluster: &Cluster<'_>) -> Vec<Finding> {
     let mut findings = failures(cluster);
     findings.extend(leader_without_backup(cluster));
     findings.extend(invalid_object(cluster));
     findings.extend(lost_points(cluster));
+    findings.extend(unconfirmed(cluster));
     findings.extend(difference(cluster, Check::Backups, "--backup-to", |member| {
         let Some(backup) = &member.status.as_ref()?.backup else {
             return Some("not set".to_owned());
@@ -87,6 +91,23 @@ fn lost_points(cluster: &Cluster<'_>) -> Option<Finding> {
         backups.find(|backup| !backup.lost_points.is_empty())?;
     let problem = format!("the backup at {url} has lost restore points: {lost_points}");
     Some(Check::Backups.warning(problem, LOST_POINTS_ADVICE))
+}
+
+/// A backup without an error may still have nothing to restore.
+fn unconfirmed(cluster: &Cluster<'_>) -> Option<Finding> {
+    let (leader, status) = cluster.statuses().find(|(member, _)| member.is_leader)?;
+    let BackupStatus { url, error, complete_at, unconfirmed_ms, .. } = status.backup.as_ref()?;
+    if *unconfirmed_ms < MAX_UNCONFIRMED_MS || !error.is_empty() {
+        return None;
+    }
+    let seconds = unconfirmed_ms / 1_000;
+    let problem = if *complete_at == 0 {
+        format!("the latest writes cannot be restored from {url}: no full copy after {seconds} s")
+    } else {
+        format!("the backup at {url} has not been checked for gaps after {seconds} s")
+    };
+    let action = "wait: this takes longer for a large backup. The leader's log shows any failures";
+    Some(Finding { member_id: leader.id, ..Check::Backups.warning(problem, action) })
 }
 
 /// Only the leader writes the backup.

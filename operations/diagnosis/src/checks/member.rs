@@ -190,14 +190,16 @@ impl Report<'_> {
             let finding = Check::FreeDiskSpace.finding(Severity::Error, problem, action);
             return (!self.has_space_alarm()).then_some(finding);
         }
-        // A data directory is never empty. etcd reports neither its path nor its size.
-        if status.db_size == 0 && !status.data_dir.is_empty() {
+        // A data directory is never empty. etcd reports neither its path nor any size.
+        let is_unmeasured = status.db_size == 0 && !status.data_dir.is_empty();
+        let is_known_full = (1..MIN_SEGMENT_BYTES).contains(&status.disk_free);
+        if is_unmeasured && !is_known_full {
             let problem = format!("{} could not measure its data directory", self.name);
             let action = "try again. If this lasts, check the data volume with df";
             return Some(Check::FreeDiskSpace.warning(problem, action));
         }
         // A small volume is large enough while the data directory can double.
-        (status.disk_free < MIN_FREE_BYTES.min(status.db_size)).then(|| {
+        (is_known_full || status.disk_free < MIN_FREE_BYTES.min(status.db_size)).then(|| {
             let free = size(status.disk_free);
             let problem = format!("the disk on {} has only {free} left", self.name);
             let is_full = status.disk_free < MIN_SEGMENT_BYTES;
@@ -291,12 +293,16 @@ pub fn certificate_expiry(owner: &str, certificate: &Certificate) -> Option<Find
         _ => return None,
     };
     let problem = format!("certificate {file} on {owner} (--{flag}) {expiry}");
-    let action = if flag.ends_with("trusted-ca-file") || flag == "cacert" {
+    let is_authority = flag.ends_with("trusted-ca-file") || flag == "cacert";
+    let action = if is_authority {
         "certificates signed by an expired CA are rejected: renew the CA on all members and \
          clients, or remove it from the file if it is no longer used"
     } else {
         "replace the file: new connections will use it without a restart. \"Renew certificates\" in \
          the guide shows how to get a new one, also for a cluster from quorate init"
     };
-    Some(Check::Certificates.warning(problem, action))
+    // Open connections last, but none can be made after a restart. A bundle may have an unused CA.
+    let is_unusable = certificate.days_left < 0 && !is_authority;
+    let severity = if is_unusable { Severity::Error } else { Severity::Warning };
+    Some(Check::Certificates.finding(severity, problem, action))
 }

@@ -279,6 +279,12 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: the last backup is older than 15 minutes"
           action: Run `quoratectl backup status` to find the cause.
+      - alert: QuorateBackupGap
+        expr: max by (job) (quorate_backup_gap{job=~".*(etcd|quorate).*"}) == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: the backup has a gap, so some points in time cannot be restored"
+          action: Run `quoratectl backup status` for the details, and `quoratectl backup acknowledge` to accept the loss.
       - alert: QuorateBackupFailing
         expr: max by (job) (quorate_backup_failing{job=~".*(etcd|quorate).*"}) == 1
         for: 5m

@@ -189,8 +189,10 @@ fn backup(out: &mut Text, node: &Node) {
     let status = node.backups().backup_status();
     out.gauge("quorate_backup_enabled", u8::from(status.is_some()));
     let status = status.unwrap_or_default();
-    let is_failing = !status.error.is_empty() || !status.other_timeline.is_empty();
+    let has_gap = status.gap.is_some();
+    let is_failing = !status.error.is_empty() || !status.other_timeline.is_empty() || has_gap;
     out.gauge("quorate_backup_failing", u8::from(is_failing));
+    out.gauge("quorate_backup_gap", u8::from(has_gap));
     out.gauge("quorate_backup_revision", status.revision);
     out.gauge("quorate_backup_other_timeline", u8::from(!status.other_timeline.is_empty()));
     let complete_s = status.complete_at as f64 / 1e3;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_backup::{KeyFile, RecoveryTarget};
+use quorate_backup::{KeyFile, LocationUse, RecoveryTarget};
 use quorate_backup_io::Location;
 use quorate_client::cli::time::moment;
 use quorate_node::config::BackupConfig;
@@ -72,6 +72,7 @@ pub(super) fn read(settings: &mut Settings) -> Result<Option<BackupConfig>, Sett
     Ok(Some(BackupConfig {
         location: Location { url, key_file },
         may_share_location: false,
+        location_use: LocationUse::None,
         interval,
         retention: (!retention.is_zero()).then_some(retention),
     }))

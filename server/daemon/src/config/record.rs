@@ -11,6 +11,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
+use quorate_backup_io::Location;
 use quorate_node::data_dir::SETTINGS_FILE;
 
 use super::flags::{Flag, Kind};
@@ -82,6 +83,13 @@ impl Record {
         // Root may run the command, and the server's user can write the file.
         variables.retain(|name, _| STORE_VARIABLES.contains(&&name[..]) || flag(name).is_some());
         Self::Local(variables)
+    }
+
+    /// The `--backup-to` with which a server has last started on these files, on any machine.
+    pub(crate) fn backup_location(directory: &Path) -> Option<Location> {
+        let text = fs::read_to_string(directory.join(SETTINGS_FILE)).ok()?;
+        let url = parse_variables(&text).remove("ETCD_BACKUP_TO")?;
+        Some(Location { url, key_file: None })
     }
 
     /// Records the settings of a server. A failure is only logged: a disk may be full.

@@ -4,7 +4,9 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use quorate_member::join::AGREEMENT_FILE;
-use quorate_node::data_dir::{self, AUDIT_MARKER, NESTED, SETTINGS_FILE, exists};
+use quorate_node::data_dir::{
+    self, AUDIT_MARKER, BACKUP_LOCATIONS_FILE, NESTED, SETTINGS_FILE, exists,
+};
 use quorate_node::disk::LOCK_FILE;
 
 use super::error::Cause;
@@ -95,9 +97,10 @@ fn logs_in(wal_dir: &Path) -> io::Result<Vec<PathBuf>> {
 /// The files of a member, without the flags above. The directory may also have an operator's files.
 pub(super) fn member_files(files: &Path) -> io::Result<Vec<PathBuf>> {
     let mut paths = list(files)?;
-    let servers_files = [LOCK_FILE, AGREEMENT_FILE, SETTINGS_FILE, AUDIT_MARKER];
+    let servers_files =
+        [LOCK_FILE, AGREEMENT_FILE, SETTINGS_FILE, BACKUP_LOCATIONS_FILE, AUDIT_MARKER];
     paths.retain(|path| {
-        // The server replaces two of its files through `NAME.tmp`.
+        // The server replaces some of its files through `NAME.tmp`.
         let target =
             if has_extension(path, "tmp") { path.with_extension("") } else { path.clone() };
         data_dir::is_member_file(path) || servers_files.iter().any(|name| target.ends_with(name))

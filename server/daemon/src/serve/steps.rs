@@ -11,7 +11,7 @@ use quorate_member::join::{Directory, RestorePoint};
 use quorate_member::startup::{Contents, Event, Exit, FORCE_MARKER, Intent, Obstacle, Plan, Step};
 use quorate_net::tls::Tls;
 use quorate_node::data_dir::{advise, aside};
-use quorate_node::{MemberDir, OpenError, peer};
+use quorate_node::{MemberDir, OpenError, load_location_use, peer};
 use quorate_proto::inspect::LastWrite;
 use quorate_rescue::{Host as _, Rebuilt, Refusal};
 use tokio::task::JoinSet;
@@ -153,6 +153,8 @@ impl Server<'_> {
     fn inspect(&mut self, attempt: &mut Attempt) -> Result<Contents, ServeError> {
         let (dir, tls) = open(&self.config, &self.data_dir)?;
         let contents = Contents::read(dir.disk())?;
+        // Before the settings of this start replace those of the last one.
+        self.read_location_use();
         if self.local.is_none() {
             aside::discard_leftovers(&self.config.member.data_dir);
             Record::save(&self.config);
@@ -165,6 +167,15 @@ impl Server<'_> {
         attempt.dir = Some(dir);
         attempt.tls = tls;
         Ok(contents)
+    }
+
+    fn read_location_use(&mut self) {
+        let member = &mut Arc::make_mut(&mut self.config).member;
+        if let Some(backup) = &mut member.backup {
+            let previous = Record::backup_location(&member.data_dir);
+            backup.location_use =
+                load_location_use(&member.data_dir, &backup.location, previous.as_ref());
+        }
     }
 
     fn warn_of_ignored_force(&self, contents: &Contents) {

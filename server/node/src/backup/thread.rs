@@ -8,8 +8,8 @@ use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
 use quorate_backup::{
-    BackupError, BackupJob, BackupWriter, Effect, Expiry, Input, MemberView, Point, Repository,
-    Request, Response, StoreResult, WriterConfig,
+    BackupError, BackupJob, BackupWriter, Effect, Expiry, Input, LocationUse, MemberView, Point,
+    Repository, Request, Response, StoreResult, WriterConfig,
 };
 use quorate_backup_io::{KeyCheck, Location};
 use quorate_store::{BytesError, Operation, Requester, TimelineId, ValueAt, Values};
@@ -17,8 +17,8 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 
-use super::Backups;
 use super::copy::take_full_copy;
+use super::{Backups, locations};
 use crate::process::wall_clock;
 use crate::state::State;
 use crate::unlocked::{Unlocked, spawn_thread};
@@ -66,7 +66,9 @@ impl BackupThread {
         };
         let thread = spawn_thread("backup", move |unlocked| {
             // The member keeps serving after a panic here. The backup status reports the failure.
-            if catch_unwind(AssertUnwindSafe(|| driver.run(&inputs, unlocked))).is_err() {
+            if catch_unwind(AssertUnwindSafe(|| driver.run(config.location_use, &inputs, unlocked)))
+                .is_err()
+            {
                 let error =
                     "backups are stopped until this member restarts: see the panic in the log";
                 driver.backups.progress.lock().error = error.to_owned();
@@ -103,18 +105,31 @@ impl Drop for BackupThread {
 }
 
 impl BackupDriver {
-    fn run(&self, inputs: &Receiver<Input>, unlocked: &mut Unlocked) {
+    fn run(
+        &self,
+        mut location_use: LocationUse,
+        inputs: &Receiver<Input>,
+        unlocked: &mut Unlocked,
+    ) {
         let mut writer = BackupWriter::new(self.config);
         let mut repository = None;
         let respond = |result: Result<(), _>| Input::Response(result.map(|()| Response::Done));
         let mut input = Input::Tick;
         let mut key_check = KeyCheck::default();
         loop {
-            let effect = self.step(&mut writer, input, unlocked);
+            let effect = self.step(&mut writer, input, location_use, unlocked);
             // Publish before performing the effect, which may hang on the object store.
             self.backups.progress.lock().clone_from(writer.progress());
             input = match effect {
                 Effect::Store(request) => Input::Response(self.execute(&mut repository, request)),
+                Effect::CreateFolder(timeline) => {
+                    respond(self.location.create_folder(&timeline.to_string()))
+                }
+                Effect::RecordUse(new_use) => {
+                    location_use = new_use;
+                    let directory = &self.backups.base.process.config().data_dir;
+                    respond(locations::record(directory, &self.location, new_use))
+                }
                 Effect::ReadIndex => {
                     let confirmed = self.runtime.block_on(self.backups.reader.read_index());
                     respond(confirmed.map_err(BackupError::member))
@@ -129,13 +144,22 @@ impl BackupDriver {
                     self.spawn(move |driver, unlocked| driver.copy(job, timeline, unlocked))
                 }
                 Effect::Expire(job, expiry) => self.spawn(|driver, _| driver.expire(job, expiry)),
+                Effect::SearchLog(job, timeline) => {
+                    self.spawn(move |driver, _| driver.search(job, timeline))
+                }
                 Effect::Wait(time) => inputs.recv_timeout(time).unwrap_or(Input::Tick),
                 Effect::Exit => return,
             };
         }
     }
 
-    fn step(&self, writer: &mut BackupWriter, input: Input, unlocked: &mut Unlocked) -> Effect {
+    fn step(
+        &self,
+        writer: &mut BackupWriter,
+        input: Input,
+        location_use: LocationUse,
+        unlocked: &mut Unlocked,
+    ) -> Effect {
         let backups = &*self.backups;
         let state_machine = self.backups.base.state.read(unlocked);
         let applied = Point::of(&state_machine, wall_clock());
@@ -155,15 +179,17 @@ impl BackupDriver {
             has_leader: backups.base.cluster.status().leader.is_some(),
             cluster_id: backups.base.process.cluster_id(),
             ancestry,
+            location_use,
+            backed_up: backups.base.cluster.member.with(|member| member.consensus().backed_up()),
             backlog: &backups.backlog,
             log: &LogReader { state: &backups.base.state, unlocked: RefCell::new(unlocked) },
         };
         writer.step(input, &member)
     }
 
-    /// Opens the repository again after an error, because its directory may have been deleted.
+    /// Opens the repository again after an error, because its directory may have been replaced.
     fn execute(&self, open: &mut Option<Repository>, request: Request) -> StoreResult {
-        let repository = open.take().map_or_else(|| self.location.create(), Ok)?;
+        let repository = open.take().map_or_else(|| self.location.open_for_member(), Ok)?;
         let response = repository.0.execute(request)?;
         *open = Some(repository);
         Ok(response)
@@ -198,13 +224,20 @@ impl BackupDriver {
         Input::ExpiryEnded(job, result)
     }
 
+    fn search(&self, job: BackupJob, timeline: TimelineId) -> Input {
+        let result =
+            self.with_repository(&job, |location| location.timeline(timeline).find_missing_entry());
+        Input::SearchEnded(job, result)
+    }
+
     /// Turns a panic into an error, because the writer waits for the end of each job.
     fn with_repository<T>(
         &self,
         job: &BackupJob,
         run: impl FnOnce(Repository) -> Result<T, BackupError>,
     ) -> Result<T, BackupError> {
-        let result = catch_unwind(AssertUnwindSafe(|| run(job.attach(self.location.create()?))));
+        let result =
+            catch_unwind(AssertUnwindSafe(|| run(job.attach(self.location.open_for_member()?))));
         result.unwrap_or_else(|_| Err(BackupError::member("see the panic in the log")))
     }
 }

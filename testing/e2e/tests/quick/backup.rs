@@ -192,21 +192,42 @@ fn a_second_restore_by_time_reads_the_timeline_of_that_time() {
     assert!(get.success().contains("key\nlater\n"));
 }
 
+/// BACKUP-19. A rename stands in for `umount`.
 #[test]
-fn a_backup_directory_that_is_created_again_is_private() -> Result<()> {
-    let (member, backup) = start();
+fn a_directory_that_is_not_mounted_is_never_created_again() -> Result<()> {
+    let (mut member, backup) = start();
     wait_for_output(&member, "status", "verified by a trial restore");
-    let folder = timeline_folder(&backup);
-    fs::rename(&backup, member.path("moved"))?;
-    member.ctl(&["put", "secret", "value"]).success();
-    wait_until("a new directory", || folder.join("log").exists());
     ensure!(fs::metadata(&backup)?.permissions().mode() & 0o077 == 0);
+    let volume = member.path("volume");
+    fs::rename(&backup, &volume)?;
+    let put_and_expect_error = |member: &Member| {
+        member.put("key", "value");
+        wait_for_output(member, "status", "mount its volume");
+        assert!(member.ctl(&["doctor"]).failure().contains("mount its volume"));
+        assert_eq!(member.metric("quorate_backup_failing"), Some(1.0));
+    };
+    put_and_expect_error(&member);
+    ensure!(!backup.exists());
+
+    // The location is itself the mount point, and the last start was that of an earlier build.
+    fs::create_dir(&backup)?;
+    member.kill();
+    fs::remove_file(member.data_dir().join("backup-locations"))?;
+    member.restart();
+    member.wait_ready();
+    put_and_expect_error(&member);
+    member.ctl(&["backup", "list"]).failure();
+    ensure!(timeline_ids(&backup).is_empty());
+
+    fs::rename(&volume, &backup)?;
+    wait_for_backup(&member);
+    wait_until("a backup without a gap", || member.ctl(&["backup", "status"]).code == Some(0));
     Ok(())
 }
 
-/// A bucket's lifecycle rule may delete any object.
+/// A lifecycle rule may delete any object (BACKUP-20).
 #[test]
-fn a_deleted_record_or_folder_is_repaired_under_the_same_id() -> Result<()> {
+fn deleted_objects_are_replaced_and_reported_until_the_operator_acknowledges_them() -> Result<()> {
     let (member, backup) = start();
     let revision = member.put("key", "value");
     wait_for_backup(&member);
@@ -215,10 +236,22 @@ fn a_deleted_record_or_folder_is_repaired_under_the_same_id() -> Result<()> {
     wait_until("a new record", || folder.join("record").exists());
 
     fs::rename(&folder, member.path("deleted"))?;
+    wait_for_output(&member, "status", "create that folder");
+    fs::create_dir(&folder)?;
     join::wait_for_backup(&backup, revision);
     ensure!(timeline_folder(&backup) == folder);
     wait_for_output(&member, "status", "has lost restore points");
     wait_for_output(&member, "verify", &format!("succeeded: revision {revision}"));
+    for command in [&["backup", "status"][..], &["backup", "verify"], &["doctor"]] {
+        let text = member.ctl(command).failure();
+        ensure!(text.contains("`quoratectl backup acknowledge`"), "{text}");
+    }
+    ensure!(member.metric("quorate_backup_gap") == Some(1.0));
+
+    ensure!(member.ctl(&["backup", "acknowledge"]).success().starts_with("acknowledged"));
+    member.ctl(&["backup", "status"]).success();
+    member.ctl(&["backup", "verify"]).success();
+    ensure!(member.metric("quorate_backup_gap") == Some(0.0));
     Ok(())
 }
 

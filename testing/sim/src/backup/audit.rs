@@ -65,7 +65,12 @@ impl BackupWorld {
         );
         let has_wrong_clock =
             self.plan.faults.contains(&BackupFault::ClockJump) || self.raft.is_some();
-        let lost_points = member.status(self.now).lost_points;
+        let gap = member.status(self.now).gap;
+        assert!(
+            gap.is_none() || !self.plan.is_lossless || self.is_damaged || has_wrong_clock,
+            "BACKUP-10: {gap:?}"
+        );
+        let lost_points = gap.filter(|gap| gap.id.noticed_ms > 0);
         assert!(
             lost_points.is_none() || self.is_damaged || has_wrong_clock || self.has_new_retention,
             "BACKUP-18: nothing was lost, but {lost_points:?}"

@@ -48,6 +48,10 @@ pub(super) struct Bucket {
     forked_folders: BTreeSet<TimelineId>,
     /// Listings omit the log chunks and full copies from this index on.
     pub(super) unlisted_from: Option<u64>,
+    /// The folders that were created in a directory. They stay without objects.
+    directories: BTreeSet<String>,
+    /// The members see an empty mount point instead of that directory.
+    pub(super) is_unmounted: bool,
     pub(super) injected_faults: u64,
     pub(super) late_writes: u64,
     /// Writes that have timed out, and when they take effect.
@@ -87,6 +91,8 @@ impl Bucket {
             capacity_bytes: None,
             forked_folders: BTreeSet::new(),
             unlisted_from: None,
+            directories: BTreeSet::new(),
+            is_unmounted: false,
             injected_faults: 0,
             late_writes: 0,
             delayed: Vec::new(),
@@ -105,6 +111,11 @@ impl Bucket {
             // Nobody waits for the response.
             let _ = self.apply(request, sender);
         }
+    }
+
+    pub(super) fn create_folder(&mut self, timeline: TimelineId) {
+        assert!(!self.is_unmounted, "BACKUP-19: a member creates {timeline} under the mount point");
+        self.directories.insert(prefix_of(timeline));
     }
 
     pub(super) fn has_delayed_writes(&self) -> bool {
@@ -144,6 +155,12 @@ impl Bucket {
 
     /// Executes a request, perhaps with a fault.
     pub(super) fn execute(&mut self, request: Request, sender: Sender) -> StoreResult {
+        if self.is_unmounted {
+            return match request {
+                Request::ListFolders(_) => Ok(Response::Names(Vec::new())),
+                _ => Err(BackupError::NoFolder(self.timeline())),
+            };
+        }
         if self.now < self.down_until || self.draw(self.faults.failed) {
             // A delete of several objects may fail in the middle.
             if let Request::Delete(mut names) = request {
@@ -189,7 +206,8 @@ impl Bucket {
             }
             Request::Put(name, content) => self.put(name, content, sender),
             Request::ListFolders(folder) => {
-                return Ok(Response::Names(folders_in(&folder, self.objects.keys())));
+                let names: BTreeSet<_> = self.objects.keys().chain(&self.directories).collect();
+                return Ok(Response::Names(folders_in(&folder, names.into_iter())));
             }
             Request::Get(name) | Request::GetAtMost(name, _) => return self.get(&name, sender),
             Request::List(folder, after) | Request::ListPage(folder, after) => {

@@ -79,12 +79,25 @@ impl BackupWorld {
         let (now, member) = (self.now, &mut self.members[id]);
         let real = (self.raft.as_mut()).map(|cluster| &*cluster.running(member_id(id)));
         let effect = member.step_writer(input, &self.histories[member.cluster], real, now);
+        let backed_up = &mut self.histories[member.cluster].backed_up;
+        *backed_up = member.process.writer.progress().uploaded().max(*backed_up);
         let wait = Confirmation { began_ms: now, ticket: None };
         if !self.is_superseded(self.members[id].cluster) {
             self.record_status(id);
         }
         self.members[id].process.next = match effect {
             Effect::Store(request) => (self.arrival(), WriterEvent::Call(Call::Sent(request))),
+            Effect::CreateFolder(timeline) => {
+                self.bucket.borrow_mut().create_folder(timeline);
+                return self.step_writer(id, Input::Response(Ok(Response::Done)));
+            }
+            Effect::RecordUse(location_use) => {
+                self.members[id].location_use = location_use;
+                return self.step_writer(id, Input::Response(Ok(Response::Done)));
+            }
+            Effect::SearchLog(job, timeline) => {
+                return self.start_job(id, job, JobStage::Search(timeline));
+            }
             Effect::ReadIndex => (self.arrival(), WriterEvent::Confirm(Barrier::Read, wait)),
             Effect::Branch(change) => {
                 (self.arrival(), WriterEvent::Confirm(Barrier::Branch(change), wait))
@@ -164,6 +177,12 @@ impl BackupWorld {
                 }
             }
             JobStage::Copy(copy) => self.copy_frame(id, &job, copy),
+            JobStage::Search(timeline) => {
+                let location = job.attach(Repository(self.client(self.members[id].sender(), true)));
+                let result = location.timeline(timeline).find_missing_entry();
+                self.members[id].process.notify(Input::SearchEnded(job.clone(), result), self.now);
+                None
+            }
             JobStage::Expire(expiry, Call::Sent(request)) => {
                 let (at, call) = self.execute(id, request);
                 Some((at, JobStage::Expire(expiry, call)))

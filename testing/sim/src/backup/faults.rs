@@ -63,7 +63,7 @@ impl BackupWorld {
     }
 
     /// Elects any member. The former leader may not learn of that for some rounds.
-    fn change_leader(&mut self, cluster: usize) {
+    pub(super) fn change_leader(&mut self, cluster: usize) {
         let candidates = (0..self.members.len()).filter(|id| self.members[*id].cluster == cluster);
         let leader = *self.rng.pick(&candidates.collect::<Vec<_>>());
         let (isolated_until, now) = (self.within_rounds(6), self.now);
@@ -92,7 +92,9 @@ impl BackupWorld {
                     self.bucket.borrow_mut().abandon(request, sender);
                 }
                 JobStage::Copy(copy) => copy.client.is_killed.set(true),
-                JobStage::Expire(_, Call::Returning(_)) | JobStage::Propose(..) => {}
+                JobStage::Expire(_, Call::Returning(_))
+                | JobStage::Propose(..)
+                | JobStage::Search(_) => {}
             }
         }
     }

@@ -28,6 +28,8 @@ pub(super) struct History {
     pub(super) entries: Vec<HistoryEntry>,
     /// The position of the leader among the members of the run, and its term.
     pub(super) leader: usize,
+    /// The last uploaded index, which a leader tells its followers.
+    pub(super) backed_up: u64,
     term: u64,
 }
 
@@ -56,6 +58,7 @@ impl History {
             model: Model::default(),
             entries: Vec::new(),
             leader,
+            backed_up: 0,
             term: 1,
         };
         history.elect(leader, 0);

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quorate_backup::{
     Backlog, BackupError, BackupJob, BackupWriter, CopyUpload, Effect, Expiry, Input, KeyFile,
-    MemberRole, MemberView, Point, Request, StoreResult, WriterConfig, WriterStatus,
+    LocationUse, MemberRole, MemberView, Point, Request, StoreResult, WriterConfig, WriterStatus,
 };
 use quorate_member::transfer::Sending;
 use quorate_member::{Purged, StateMachine};
@@ -39,6 +39,8 @@ pub(super) struct BackupMember {
     pub(super) clock_error: (i64, u64),
     /// The content of its key file is 32 times this byte.
     pub(super) key_on_disk: u8,
+    /// What its data directory says about the location.
+    pub(super) location_use: LocationUse,
     pub(super) process: Process,
     /// With Raft: the number of the member's process. 0 while it is down.
     pub(super) life: u64,
@@ -87,6 +89,7 @@ pub(super) enum JobStage {
     Propose(Confirmation, TimelineId),
     Copy(Box<CopyJob>),
     Expire(Expiry, Call),
+    Search(TimelineId),
 }
 
 pub(super) struct CopyJob {
@@ -138,6 +141,7 @@ impl BackupMember {
             quarantined_until: 0,
             clock_error: (0, 0),
             key_on_disk: ORIGINAL_KEY,
+            location_use: LocationUse::None,
             process: Process::new(plan, now, ORIGINAL_KEY, seed),
             life: 0,
             is_asleep: false,
@@ -216,6 +220,8 @@ impl BackupMember {
             has_leader: now >= self.isolated_until,
             cluster_id: history.cluster_id,
             ancestry: history.ancestry(state_machine),
+            location_use: self.location_use,
+            backed_up: real.map_or(history.backed_up, |real| real.consensus().backed_up()),
             backlog: (real.and_then(|real| real.backlog.as_ref())).unwrap_or(&self.process.backlog),
             log: real.map_or(&log as &dyn Values, |real| &real.values),
         };

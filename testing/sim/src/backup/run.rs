@@ -30,12 +30,14 @@ pub fn backup(seed: u64, trace: Trace) -> BackupStats {
     // Some runs restore every promised revision.
     let count = *world.rng.pick(&[4, 4, 4, 4, 4, 4, 4, usize::MAX]);
     world.audit(count);
+    world.acknowledge_gaps();
     world.restart_follower_with_other_key();
     match world.rng.below(7) {
         0 => world.corrupt_copies(),
         1 => world.roll_back_cluster(),
         2 => world.clone_cluster(),
         3 => world.lose_clusters(),
+        4 if world.plan.writer.is_directory && !world.plan.has_rival => world.unmount(),
         4 => world.hang_copy(),
         5 => world.shorten_listings(),
         _ => world.fill_store(),
@@ -229,7 +231,7 @@ impl BackupWorld {
         let verified = verify(&self.repository(), &mut empty_journal()).expect("no faults");
         assert!(!verified.problems.is_empty(), "BACKUP-1: not noticed");
         let leader = self.histories[self.owner().expect("it has caught up")].leader;
-        self.members[leader].process.notify(Input::Damaged, self.now);
+        self.members[leader].process.notify(Input::Damaged(verified.intact_from), self.now);
         self.catch_up();
         self.audit(1);
     }

@@ -47,6 +47,10 @@ pub struct BackupStats {
     pub undo_reads: u64,
     /// Those that it has refused to read, because the folder may be a copy's.
     pub refused_undo_reads: u64,
+    /// Gaps that the operator has acknowledged.
+    pub acknowledged_gaps: u64,
+    /// Backups that continued after their volume was not mounted.
+    pub unmounts: u64,
     /// Listings that lacked the last uploads.
     pub short_listings: u64,
     /// Restores that refused to skip lost uploads, or a newer timeline.

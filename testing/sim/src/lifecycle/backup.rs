@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use quorate_backup::{
-    Backlog, BackupWriter, CopyUpload, Effect, Input, MemberRole, MemberView, Point, Repository,
-    Response, WriterConfig,
+    Backlog, BackupWriter, CopyUpload, Effect, Input, LocationUse, MemberRole, MemberView, Point,
+    Repository, Response, WriterConfig,
 };
 use quorate_log::scan;
 use quorate_member::transfer::Sending;
@@ -106,7 +106,7 @@ impl Site {
         let repository = Repository(self.promise().store.clone());
         self.promise().backup = Some(repository.clone());
         let ancestry = state_machine.ancestry().clone();
-        let member = MemberView {
+        let mut member = MemberView {
             now: Duration::ZERO,
             role: MemberRole::Leader,
             applied: Point::of(&state_machine, UnixMs(self.now_ms)),
@@ -115,6 +115,8 @@ impl Site {
             has_leader: true,
             cluster_id,
             ancestry: ancestry.clone(),
+            location_use: LocationUse::None,
+            backed_up: 0,
             backlog: &backlog(&values, state_machine.applied().0),
             log: &values,
         };
@@ -124,6 +126,11 @@ impl Site {
             input = match writer.step(input, &member) {
                 Effect::Store(request) => Input::Response(repository.0.execute(request)),
                 Effect::ReadIndex | Effect::CheckKey => Input::Response(Ok(Response::Done)),
+                Effect::RecordUse(location_use) => {
+                    member.location_use = location_use;
+                    Input::Response(Ok(Response::Done))
+                }
+                Effect::CreateFolder(_) => unreachable!("the location is an object store"),
                 Effect::Branch(change) => return Some(change),
                 Effect::TakeFullCopy(_, timeline) => {
                     let repository = repository.timeline(timeline);
@@ -131,7 +138,9 @@ impl Site {
                         CopyUpload::new(repository, member.applied, member.digest, 1 << 16);
                     break copy(upload, &mut state_machine, &values);
                 }
-                Effect::Expire(..) | Effect::Wait(_) | Effect::Exit => break,
+                Effect::Expire(..) | Effect::SearchLog(..) | Effect::Wait(_) | Effect::Exit => {
+                    break;
+                }
             };
         }
         let catalog = repository.of_cluster(&ancestry).and_then(|backup| backup.catalog());

@@ -23,6 +23,9 @@ fn every_promised_moment_is_restored_despite_faults() {
     // BACKUP-12, BACKUP-13
     check("a hung copy", |run| run.replaced_copies);
     check("a full store", |run| run.full_stores);
+    // BACKUP-19, BACKUP-20
+    check("an unmounted volume", |run| run.unmounts);
+    check("an acknowledged gap", |run| run.acknowledged_gaps);
     check("lost entries", |run| run.lost_entries);
     check("uploads of a former leader", |run| run.stale_uploads);
     check("late writes", |run| run.late_writes);

@@ -1,11 +1,13 @@
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quorate_client::cli::failure::Failure;
 use quorate_client::cli::progress::duration;
 use quorate_client::{Client, Settings};
 use quorate_diagnosis::Check;
 use quorate_proto::etcdserverpb::StatusRequest;
-use quorate_proto::inspect::{BackupCopy, BackupsRequest, BackupsResponse, Finding, Member};
+use quorate_proto::inspect::{
+    BackupCopy, BackupStatus, BackupsRequest, BackupsResponse, Finding, Member, MemberStatus,
+};
 use quorate_proto::time::rfc3339;
 
 use super::report::Report;
@@ -14,6 +16,11 @@ use crate::print::{Format, Row, Text, columns, size};
 
 /// Listing and verifying a large backup take much longer than other requests.
 const TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
+/// How long a command waits for a new leader to search its backup for gaps.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the leader may take to find an acknowledgement that another member has written.
+const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Inspect and verify the continuous backup.
 ///
@@ -22,64 +29,163 @@ const TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 pub(crate) enum Backup {
     /// Show how up to date the backup is.
     ///
-    /// Exits with 1 if the backup is failing or not yet complete.
+    /// Exits with 1 if the backup is failing, is not yet complete, or has a gap.
     Status,
     /// List the full copies and the restorable time ranges.
+    ///
+    /// Exits with 1 if there is nothing to restore.
     List,
     /// Check all backup objects and test-restore the latest revision.
     ///
     /// The member needs enough space in $TMPDIR for the restore.
     Verify,
+    /// Accept the gaps in the backup, so that they are no longer reported.
+    ///
+    /// The points in time in those gaps remain lost. A later gap is reported again.
+    Acknowledge,
 }
 
 impl Backup {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
-        let report = Report::fetch(&context.client).await.map_err(inspect_failure)?;
-        let leader = report.cluster.members.iter().find(|member| member.is_leader);
-        let concerns_backup = |finding: &&Finding| {
-            Check::Backups.has_found(finding) || Check::Timeline.has_found(finding)
+        // Without a full copy, the wait could be long.
+        let is_searching = |backup: &BackupStatus| {
+            backup.unconfirmed_ms > 0 && backup.complete_at > 0 && backup.error.is_empty()
         };
-        let findings = report.findings.iter().filter(concerns_backup);
-        let mut problems: Vec<_> = findings
-            .map(|finding| format!("{}\n    {}", finding.problem, finding.action))
-            .collect();
-        match self {
-            Self::Status => status(context, leader, &mut problems)?,
-            Self::List => return list(context, leader, false).await.map(drop),
-            Self::Verify => {
-                let response = list(context, leader, true).await?;
-                let backup = leader.and_then(|leader| leader.status.as_ref()?.backup.as_ref());
-                let uploaded = backup.map_or(0, |backup| backup.revision);
-                let revision = response.restored_revision;
-                // A finding, such as lost restore points, must not hide this result.
-                let finding_count = problems.len();
-                problems.extend(response.problems);
-                if (1..uploaded).contains(&revision) {
-                    problems.push(format!(
-                        "the backup ends at revision {revision}, but the leader \
-                        has uploaded {uploaded}"
-                    ));
-                }
-                let is_intact = problems.len() == finding_count;
-                if is_intact && matches!(context.print.format, Format::Simple) {
-                    let text = "all objects are intact and a trial restore succeeded";
-                    context.print.line(format_args!("{text}: revision {revision}"))?;
-                }
-            }
-        }
+        let report = fetch_while(context, CONFIRMATION_TIMEOUT, is_searching).await?;
+        let problems = match self {
+            Self::Status => status(context, &report).await?,
+            Self::List => list(context, &report).await?,
+            Self::Verify => verify(context, &report).await?,
+            Self::Acknowledge => return acknowledge(context, &report).await,
+        };
         if problems.is_empty() { Ok(()) } else { Err(Failure::error(problems.join("\n"))) }
     }
 }
 
-/// Prints the contents of the backup. Prefers the leader, which replaces a backup that it finds
-/// damaged.
-async fn list(
+/// Fetches reports while the leader's backup is in a passing state, for at most `timeout`.
+async fn fetch_while(
     context: &Context,
-    leader: Option<&Member>,
-    verify: bool,
+    timeout: Duration,
+    is_passing: impl Fn(&BackupStatus) -> bool,
+) -> Result<Report, Failure> {
+    let deadline = Instant::now() + timeout;
+    loop {
+        let report = Report::fetch(&context.client).await.map_err(inspect_failure)?;
+        if !leader_backup(&report).is_ok_and(&is_passing) || Instant::now() >= deadline {
+            return Ok(report);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn leader(report: &Report) -> Result<(&Member, &MemberStatus), Failure> {
+    let leader = report.cluster.members.iter().find(|member| member.is_leader);
+    let leader = leader.and_then(|leader| Some((leader, leader.status.as_ref()?)));
+    leader.ok_or_else(|| Failure::error("there is no leader, and only a leader writes backups"))
+}
+
+fn leader_backup(report: &Report) -> Result<&BackupStatus, Failure> {
+    let (Member { name, .. }, status) = leader(report)?;
+    status.backup.as_ref().ok_or_else(|| {
+        Failure::error(format!(
+            "continuous backup is off on the leader ({name}): start all members with --backup-to"
+        ))
+    })
+}
+
+/// The findings that concern the backup.
+fn findings(report: &Report) -> Vec<String> {
+    let concerns_backup = |finding: &&Finding| {
+        Check::Backups.has_found(finding) || Check::Timeline.has_found(finding)
+    };
+    let findings = report.findings.iter().filter(concerns_backup);
+    findings.map(|finding| format!("{}\n    {}", finding.problem, finding.action)).collect()
+}
+
+/// Whether the leader runs a version that neither reports gaps nor finds acknowledgements.
+fn ignores_gaps(backup: &BackupStatus) -> bool {
+    !backup.is_confirmed && backup.unconfirmed_ms == 0
+}
+
+/// Finds a gap for a leader that [`ignores_gaps`].
+fn unreported_gap(listing: &BackupsResponse) -> Option<String> {
+    let [_, .., last] = &listing.periods[..] else { return None };
+    Some(format!(
+        "the backup has a gap before revision {}: see `quoratectl backup list`. To acknowledge it, \
+         upgrade all members first",
+        last.first_revision
+    ))
+}
+
+async fn list(context: &Context, report: &Report) -> Result<Vec<String>, Failure> {
+    let response = request(context, report, BackupsRequest::default()).await?;
+    context.print.response(&response, |out| show(&response, out))?;
+    if !response.periods.is_empty() {
+        return Ok(Vec::new());
+    }
+    Ok(vec!["the backup has nothing to restore: see `quoratectl backup status`".to_owned()])
+}
+
+async fn verify(context: &Context, report: &Report) -> Result<Vec<String>, Failure> {
+    let response =
+        request(context, report, BackupsRequest { verify: true, acknowledge: None }).await?;
+    context.print.response(&response, |out| show(&response, out))?;
+    let backup = leader_backup(report);
+    let uploaded = backup.as_ref().map_or(0, |backup| backup.revision);
+    let revision = response.restored_revision;
+    let mut problems = response.problems.clone();
+    if (1..uploaded).contains(&revision) {
+        problems.push(format!(
+            "the backup ends at revision {revision}, but the leader has uploaded {uploaded}"
+        ));
+    }
+    // A finding, such as lost restore points, must not hide this result.
+    if problems.is_empty() && matches!(context.print.format, Format::Simple) {
+        let text = "all objects are intact and a trial restore succeeded";
+        context.print.line(format_args!("{text}: revision {revision}"))?;
+    }
+    match backup {
+        Ok(backup) if ignores_gaps(backup) => problems.extend(unreported_gap(&response)),
+        Ok(_) => {}
+        Err(failure) => problems.push(format!("later writes may be missing: {}", failure.text)),
+    }
+    Ok([findings(report), problems].concat())
+}
+
+async fn acknowledge(context: &Context, report: &Report) -> Result<(), Failure> {
+    let backup = leader_backup(report)?;
+    if ignores_gaps(backup) {
+        return Err(Failure::error("the leader's version does not track gaps: upgrade it first"));
+    }
+    let Some(gap) = backup.gap else {
+        if !backup.is_confirmed || !backup.error.is_empty() {
+            let reason = "the leader could not check the backup for gaps yet: see `quoratectl \
+                          backup status`";
+            return Err(Failure::error(reason));
+        }
+        return context.print.response(backup, |out| out.line("there is no gap to acknowledge"));
+    };
+    request(context, report, BackupsRequest { verify: false, acknowledge: Some(gap) }).await?;
+    let is_reported = |backup: &BackupStatus| backup.gap == Some(gap);
+    let later = fetch_while(context, ACKNOWLEDGEMENT_TIMEOUT, is_reported).await?;
+    if is_reported(leader_backup(&later)?) {
+        let reason = "the leader still reports the gap: see `quoratectl backup status`, and check \
+                      that all members run this version";
+        return Err(Failure::error(reason));
+    }
+    context
+        .print
+        .response(&gap, |out| out.line(format_args!("acknowledged: {}", backup.lost_points)))
+}
+
+/// Prefers the leader, which replaces a backup that it finds damaged.
+async fn request(
+    context: &Context,
+    report: &Report,
+    request: BackupsRequest,
 ) -> Result<BackupsResponse, Failure> {
     let mut settings = context.client.settings().clone();
-    if let Some(leader) = leader {
+    if let Ok((leader, _)) = leader(report) {
         let direct = Settings { endpoints: leader.client_urls.clone(), ..settings.clone() };
         // Its URLs may be unreachable from here, or lead to another server.
         let header =
@@ -89,27 +195,22 @@ async fn list(
         }
     }
     let client = with_min_timeout(&Client::new(settings)?, TIMEOUT).await?;
-    let response = client.request(BackupsRequest { verify }, false).await?;
-    context.print.response(&response, |out| show(&response, out))?;
-    Ok(response)
+    Ok(client.request(request, false).await?)
 }
 
-fn status(
-    context: &Context,
-    leader: Option<&Member>,
-    problems: &mut Vec<String>,
-) -> Result<(), Failure> {
-    let leader = leader.and_then(|leader| Some((&leader.name, leader.status.as_ref()?)));
-    let no_leader = || Failure::error("there is no leader, and only a leader writes backups");
-    let (name, status) = leader.ok_or_else(no_leader)?;
-    let Some(backup) = &status.backup else {
-        let reason = format!(
-            "continuous backup is off on the leader ({name}): start all members with --backup-to"
-        );
-        return Err(Failure::error(reason));
-    };
-    if problems.is_empty() && backup.complete_at == 0 {
-        problems.push("the backup is not complete yet".to_owned());
+async fn status(context: &Context, report: &Report) -> Result<Vec<String>, Failure> {
+    let (Member { name, .. }, status) = leader(report)?;
+    let backup = leader_backup(report)?;
+    let mut problems = findings(report);
+    if problems.is_empty() {
+        if backup.complete_at == 0 {
+            problems.push("the backup is not complete yet".to_owned());
+        } else if ignores_gaps(backup) {
+            let listing = request(context, report, BackupsRequest::default()).await?;
+            problems.extend(unreported_gap(&listing));
+        } else if !backup.is_confirmed {
+            problems.push("the leader has not checked the backup for gaps yet".to_owned());
+        }
     }
     context.print.response(backup, |out| {
         let not = if backup.is_encrypted { "" } else { "not " };
@@ -130,7 +231,8 @@ fn status(
                 size(bytes)
             ));
         }
-    })
+    })?;
+    Ok(problems)
 }
 
 fn show(response: &BackupsResponse, out: &mut Text) {

@@ -1,6 +1,5 @@
-use quorate_client::Client;
 use quorate_client::cli::failure::Failure;
-use quorate_client::note;
+use quorate_client::{Client, Reason, note};
 use quorate_proto::etcdserverpb::{
     MemberAddRequest, MemberListRequest, MemberListResponse, MemberPromoteRequest,
     MemberRemoveRequest, MemberUpdateRequest, ResponseHeader,
@@ -189,11 +188,14 @@ async fn remove(Context { client, print }: &Context, id: u64) -> Result<(), Fail
     // Ask first, because the only endpoint may be the removed member. Only a `--join` cluster has
     // a size, and it always has a secret. etcd refuses the request.
     let cluster = client.read(MembersRequest {}).await;
-    let has_join_secret = cluster.is_ok_and(|cluster| cluster.size > 0);
+    let may_have_join_secret = match cluster {
+        Ok(cluster) => cluster.size > 0,
+        Err(error) => error.reason() != Some(Reason::UnknownMethod),
+    };
     let response = client.write(MemberRemoveRequest { id }).await?;
     let text = summary(id, "removed from", response.header);
     print.response(&response, |out| out.line(text))?;
-    if has_join_secret {
+    if may_have_join_secret {
         note!("{ROTATE_SECRET}");
     }
     Ok(())
