@@ -232,7 +232,7 @@ impl Need {
             Npm(dir) => read(dir, "package-lock.json")?,
             Crate(name) => name.to_owned(),
             EtcdClient => read(ETCD_CLIENT_PACKAGE, "Cargo.lock")?,
-            Release => released::newest().map_or("", |release| release.commit).to_owned(),
+            Release => released::newest().commit.to_owned(),
         })
     }
 

@@ -13,23 +13,21 @@ use crate::{cargo, git, run};
 pub struct Release {
     /// Such as `1.2.3`.
     pub version: &'static str,
-    /// The commit with its tag.
+    /// Its commit.
     pub commit: &'static str,
 }
 
-/// Returns the newest release; `None` before the first one.
-pub fn newest() -> Option<Release> {
+/// Returns the newest release.
+pub fn newest() -> Release {
     let lines = include_str!("../../../testdata/releases.txt").lines();
-    let last = lines.rev().find(|line| !line.starts_with('#'))?;
+    let last = lines.rev().find(|line| !line.starts_with('#')).expect("there is a release");
     let (version, commit) = last.split_once(' ').expect("a line is a version and a commit");
-    Some(Release { version, commit })
+    Release { version, commit }
 }
 
 /// Builds it without optimisation, as `quorate` in `dir`.
 pub(crate) fn build(dir: &Path) -> Result<()> {
-    let Some(release) = newest() else {
-        return Ok(());
-    };
+    let release = newest();
     let source = dir.join("source");
     fs::create_dir(&source)?;
     let archive = source.join("source.tar");

@@ -1,4 +1,5 @@
-//! Upgrades the members of a released version one by one, under load.
+//! Upgrades the members of a released version one by one, rolls them back, upgrades them again and
+//! finishes the upgrade, all under load.
 //!
 //! Each restarted member leads for a while, so that each version replicates to the other.
 
@@ -8,7 +9,6 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use fastrand::Rng;
 use quorate_programs::needs::{RELEASE, needs};
-use quorate_programs::released;
 use quorate_testkit::chaos::{self, Busy, Cluster, Load, Setup, with_cluster};
 use quorate_testkit::{server, try_wait_for};
 
@@ -16,36 +16,45 @@ use quorate_testkit::{server, try_wait_for};
 /// timeout.
 const COMPARISONS: u32 = 3;
 
-/// The server of the newest release, or the current one while there is no release.
+/// The server of the newest release.
 pub(crate) fn released_server() -> PathBuf {
-    if released::newest().is_none() {
-        return server();
-    }
     let [released] = needs([RELEASE]);
     released
 }
 
 #[test]
-fn members_are_upgraded_under_load() -> Result<()> {
+fn members_are_upgraded_and_rolled_back_under_load() -> Result<()> {
     with_cluster(Setup { server: released_server(), ..Setup::new(3) }, run)
 }
 
 async fn run(cluster: &mut Cluster, rng: &mut Rng) -> Result<()> {
     let load = Load { calm: cluster.setup.election * COMPARISONS, ..Load::default() };
     let busy = Busy::start(cluster, Instant::now(), load, rng).await?;
-    cluster.setup.server = server();
-    // Until the version is raised after a release, all members have the same one.
-    let is_same_version =
-        released::newest().is_none_or(|release| release.version == env!("CARGO_PKG_VERSION"));
+    upgrade(cluster, load).await?;
+    cluster.setup.server = released_server();
     for member in 0..cluster.size() {
-        check(cluster, if is_same_version { cluster.size() } else { member })?;
+        let replaced = replace(cluster, member, load).await;
+        replaced.with_context(|| format!("rolling m{member} back"))?;
+    }
+    upgrade(cluster, load).await?;
+    let finished = cluster.servers[0].ctl(&["upgrade", "finish"]);
+    ensure!(finished.code == Some(0), "the consent has failed: {}", finished.text);
+    replace(cluster, 0, load).await.context("restarting m0 with the new format")?;
+    let history = busy.finish(cluster, rng).await?;
+    chaos::check_history(&history, cluster).map(drop)
+}
+
+async fn upgrade(cluster: &mut Cluster, load: Load) -> Result<()> {
+    cluster.setup.server = server();
+    for member in 0..cluster.size() {
+        check(cluster, member)?;
+        let refused = cluster.servers[0].ctl(&["upgrade", "finish"]);
+        ensure!(refused.code == Some(1), "FORMAT-2: m{member} is too old: {}", refused.text);
         let upgraded = replace(cluster, member, load).await;
         upgraded.with_context(|| format!("upgrading m{member}"))?;
         println!("m{member} is upgraded");
     }
-    check(cluster, cluster.size())?;
-    let history = busy.finish(cluster, rng).await?;
-    chaos::check_history(&history, cluster).map(drop)
+    check(cluster, cluster.size())
 }
 
 /// Waits until `quoratectl upgrade check` allows the next restart. It must list all members except

@@ -5,13 +5,15 @@
 
 mod finish;
 
+use futures_util::future::join_all;
 use quorate_client::cli::failure::Failure;
 use quorate_diagnosis::member_name;
-use quorate_proto::inspect::{Finding, Member, MembersResponse};
+use quorate_proto::inspect::{Finding, Member, MembersRequest, MembersResponse};
+use quorate_store::command::FORMAT;
 use serde_json::json;
 
 use super::report::{Report, explain_login};
-use crate::context::{Context, inspect_failure};
+use crate::context::{Context, inspect_failure, member_client};
 use crate::print::Format;
 
 /// All releases, oldest first. The last one is this program's, which may be unreleased.
@@ -60,10 +62,11 @@ fn find(version: &str) -> Option<Release> {
 impl Upgrade {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let Context { client, print } = context;
-        let report = match Report::fetch(client).await {
+        let mut report = match Report::fetch(client).await {
             Ok(report) => report,
             Err(error) => return Err(explain_login(client, inspect_failure(error)).await),
         };
+        complete_statuses(&mut report).await;
         let target = match self {
             Self::Check { version } => version,
             Self::Finish => return finish::run(context, &report.cluster).await,
@@ -100,6 +103,27 @@ impl Upgrade {
     }
 }
 
+/// Asks each member for its own status if the report has no data format for it. An older member
+/// leaves that field out of the statuses that it collects.
+async fn complete_statuses(report: &mut Report) {
+    let settings = report.client.settings();
+    let members = report.cluster.members.iter_mut();
+    let incomplete = members.filter(|member| member.is_reachable && max_format(member) == 0);
+    let requests = incomplete.map(async |member| {
+        let client = member_client(settings, &member.client_urls).ok()?;
+        let members = client.read(MembersRequest {}).await.ok()?.members;
+        member.status = Some(members.into_iter().find(|other| other.id == member.id)?.status?);
+        Some(())
+    });
+    // A member that this client cannot reach still counts as an old one.
+    join_all(requests).await;
+}
+
+/// The newest data format that a member reads; 0 if it does not say.
+fn max_format(member: &Member) -> u32 {
+    member.status.as_ref().map_or(0, |status| status.max_data_format)
+}
+
 /// The release that a member runs; `None` for later versions.
 fn running(member: &Member) -> Option<Release> {
     find(&member.status.as_ref()?.version)
@@ -128,7 +152,9 @@ fn obstacle(member: &Member, target: Release) -> Option<String> {
 /// The members that do not run `target` yet. The leader comes last, so that it changes only once.
 fn order(cluster: &MembersResponse, target: Release) -> Vec<String> {
     let mut members: Vec<_> = cluster.members.iter().collect();
-    members.retain(|member| running(member) != Some(target));
+    // Builds with one version may differ in their format.
+    let min_format = if target.version == env!("CARGO_PKG_VERSION") { FORMAT.into() } else { 0 };
+    members.retain(|member| running(member) != Some(target) || max_format(member) < min_format);
     members.sort_by_key(|member| (member.is_leader, member_name(member)));
     members.into_iter().map(member_name).collect()
 }
@@ -161,7 +187,7 @@ mod tests {
             name: format!("m{id}"),
             is_leader: id == 1,
             is_reachable: true,
-            status: Some(MemberStatus { version: version.to_string(), ..Default::default() }),
+            status: Some(MemberStatus { version: version.to_string(), max_data_format: FORMAT.into(), ..Default::default() }),
             ..Member::default()
         };
         let tolerated_failures = (versions.len() as u32 - 1) / 2;
@@ -184,8 +210,7 @@ mod tests {
     #[test]
     fn the_specification_has_the_command_format_of_this_version() {
         let specification = include_str!("../../../../docs/formats/command.md");
-        let format = quorate_store::command::FORMAT;
-        assert!(specification.contains(&format!("Format version {format}.")));
+        assert!(specification.contains(&format!("Format version {FORMAT}.")));
     }
 
     #[test]
@@ -203,6 +228,13 @@ mod tests {
         assert!(order(&three, release(CURRENT).unwrap()).is_empty());
         assert!(availability(&three).contains("stay available"));
         assert!(availability(&cluster(&[CURRENT])).contains("unavailable"));
+    }
+
+    #[test]
+    fn a_member_of_this_version_that_lacks_the_newest_format_needs_the_upgrade() {
+        let mut three = cluster(&[CURRENT; 3]);
+        three.members[1].status.as_mut().unwrap().max_data_format = 0;
+        assert_eq!(order(&three, release(CURRENT).unwrap()), ["m2"]);
     }
 
     #[test]

@@ -56,7 +56,7 @@ fn obstacle(member: &Member) -> Option<String> {
     if status.max_data_format >= FORMAT.into() {
         return None;
     }
-    Some(format!("{name} runs {}, which cannot read that format: upgrade it", status.version))
+    Some(format!("{name} runs a build that cannot read that format: upgrade it"))
 }
 
 /// Waits until every member has applied the consent.
