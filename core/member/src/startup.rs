@@ -16,10 +16,11 @@
 //!
 //! An empty directory proves little: its volume may just not be mounted. So a server without
 //! `--join` asks its peers and its backup location before it forms a cluster. Unlike with `--join`,
-//! silence blocks nothing, because etcd's members may start in any order.
+//! a silent peer blocks nothing, because etcd's members may start in any order.
 //!
 //! STARTUP-1: no server forms a new, empty cluster while a peer or its backup location is known to
-//!     have clients' writes, unless the operator has allowed that for this start.
+//!     have clients' writes, or that location cannot be read, unless the operator has allowed that
+//!     for this start.
 //! STARTUP-2: that permission ends with the process, and when a member runs. A file could lie below
 //!     a mount point for months, and then let an empty cluster hide the data.
 //! FORCE-1: of consecutive starts with `--force-new-cluster`, none acts after one has succeeded.
@@ -109,8 +110,8 @@ pub enum Event {
     Planned(Plan, Option<RestorePoint>),
     /// The reports of the peers that have responded.
     Asked(Vec<PeerReport>),
-    /// Whether the location has clients' writes; `None` if it cannot be read.
-    ReadBackup(Option<bool>),
+    /// Whether the location has clients' writes, or why it cannot be read.
+    ReadBackup(Result<bool, String>),
     /// The member could not start, or has halted.
     Blocked(Obstacle),
     /// The cluster no longer accepts the directory.
@@ -328,9 +329,13 @@ impl Startup {
         Step::Ask(plan, Some(obstacle))
     }
 
-    fn read_backup(&mut self, has_data: Option<bool>) -> Step {
+    fn read_backup(&mut self, has_data: Result<bool, String>) -> Step {
         let (next, plan) = self.pending.take().expect("the peers were asked first");
-        self.backup_has_data = has_data.unwrap_or(self.backup_has_data);
+        match has_data {
+            Ok(has_data) => self.backup_has_data = has_data,
+            Err(_) if self.backup_has_data => {}
+            Err(reason) => return Step::Ask(plan, Some(Obstacle::BackupUnreadable(reason))),
+        }
         if self.backup_has_data {
             return Step::Ask(plan, Some(Obstacle::BackupHasData));
         }

@@ -42,6 +42,13 @@ pub enum Obstacle {
          backup is another cluster's, change --backup-to"
     )]
     BackupHasData,
+    /// Without `--join`: it is empty, and its backup location may not be (STARTUP-1).
+    #[error(
+        "this server's data directory is empty, and it cannot tell whether its backup location has \
+         data, so it creates no cluster: {0}. Check its credentials and key file, and that its \
+         volumes are mounted"
+    )]
+    BackupUnreadable(String),
 }
 
 impl Obstacle {
@@ -65,7 +72,7 @@ impl Obstacle {
     pub fn has_data(&self) -> bool {
         match self {
             Self::Damage(_) | Self::Fork(_) | Self::Fence(_) | Self::MovedAside => true,
-            Self::PeerHasData { .. } | Self::BackupHasData => false,
+            Self::PeerHasData { .. } | Self::BackupHasData | Self::BackupUnreadable(_) => false,
         }
     }
 }

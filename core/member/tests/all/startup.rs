@@ -93,14 +93,17 @@ fn a_peer_that_had_data_blocks_until_it_reports_none() {
     assert_eq!(startup.step(silence()), wait_for_peer(None));
 
     assert_eq!(startup.step(report(false)), FIRST_READ);
-    assert_eq!(startup.step(Event::ReadBackup(Some(false))), form());
+    assert_eq!(startup.step(Event::ReadBackup(Ok(false))), form());
 }
 
 #[test]
-fn peers_and_a_backup_that_were_never_reached_block_nothing() {
+fn silent_peers_block_nothing_but_an_unreadable_backup_does() {
     let mut startup = empty_server(&MemoryDisk::default());
     assert_eq!(startup.step(silence()), FIRST_READ);
-    assert_eq!(startup.step(Event::ReadBackup(None)), form());
+    let waits = Step::Ask(plan(), Some(Obstacle::BackupUnreadable("denied".into())));
+    assert_eq!(startup.step(Event::ReadBackup(Err("denied".into()))), waits);
+    assert_eq!(startup.step(silence()), FIRST_READ);
+    assert_eq!(startup.step(Event::ReadBackup(Ok(false))), form());
     assert_eq!(startup.step(Event::Done), Step::Run);
 }
 
@@ -109,8 +112,8 @@ fn peers_and_a_backup_that_were_never_reached_block_nothing() {
 fn a_backup_that_had_data_blocks_until_it_is_listed_without_any() {
     let mut startup = empty_server(&MemoryDisk::default());
     assert_eq!(startup.step(silence()), FIRST_READ);
-    assert_eq!(startup.step(Event::ReadBackup(Some(true))), wait_for_backup());
-    for (has_data, next) in [(None, wait_for_backup()), (Some(false), form())] {
+    assert_eq!(startup.step(Event::ReadBackup(Ok(true))), wait_for_backup());
+    for (has_data, next) in [(Err("denied".into()), wait_for_backup()), (Ok(false), form())] {
         assert_eq!(startup.step(silence()), Step::ReadBackup { has_timeout: false });
         assert_eq!(startup.step(Event::ReadBackup(has_data)), next);
     }
@@ -120,7 +123,7 @@ fn a_backup_that_had_data_blocks_until_it_is_listed_without_any() {
 fn a_member_that_has_never_started_joins_its_cluster_although_the_backup_has_data() {
     let mut startup = empty_server(&MemoryDisk::default());
     assert_eq!(startup.step(silence()), FIRST_READ);
-    assert_eq!(startup.step(Event::ReadBackup(Some(true))), wait_for_backup());
+    assert_eq!(startup.step(Event::ReadBackup(Ok(true))), wait_for_backup());
     assert_eq!(startup.step(report_of_cluster(true, false)), form());
 }
 
@@ -131,7 +134,7 @@ fn a_wiped_member_waits_if_its_cluster_has_data_and_exits_otherwise() {
     let mut startup = empty_server(&MemoryDisk::default());
     assert_eq!(startup.step(report_of_cluster(true, true)), wait_for_peer(Some(conflict.clone())));
     assert_eq!(startup.step(report_of_cluster(false, true)), FIRST_READ);
-    assert_eq!(startup.step(Event::ReadBackup(Some(false))), Step::Exit(Exit::Conflict(conflict)));
+    assert_eq!(startup.step(Event::ReadBackup(Ok(false))), Step::Exit(Exit::Conflict(conflict)));
 }
 
 /// A server that waits for a peer with data, and then gets the operator's permission.

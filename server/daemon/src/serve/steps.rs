@@ -120,7 +120,7 @@ impl Server<'_> {
             }
             Step::ReadBackup { has_timeout } => {
                 let Some(backup) = config.member.backup.clone() else {
-                    return Ok(Some(Event::ReadBackup(Some(false))));
+                    return Ok(Some(Event::ReadBackup(Ok(false))));
                 };
                 let timeout = if has_timeout { BACKUP_TIMEOUT } else { Duration::MAX };
                 let reading = has_writes(backup.location, timeout);
@@ -316,11 +316,11 @@ fn force_advice(refusal: Option<&Refusal>) -> &'static str {
     "Remove the flag to start the member"
 }
 
-/// Whether a location has clients' writes; `None` if it cannot be read. Only its first response
+/// Whether a location has clients' writes, or why it cannot be read. Only its first response
 /// must arrive within `timeout`, because a long log takes long to list.
 ///
 /// Fails for a backup in an older format, which this server could neither restore nor continue.
-async fn has_writes(location: Location, timeout: Duration) -> Result<Option<bool>, BackupError> {
+async fn has_writes(location: Location, timeout: Duration) -> Result<Result<bool, String>, BackupError> {
     let probed = location.clone();
     let probe = blocking(move || probed.open()?.0.execute(Request::ListFolders(String::new())));
     let result = match tokio::time::timeout(timeout, probe).await {
@@ -329,13 +329,10 @@ async fn has_writes(location: Location, timeout: Duration) -> Result<Option<bool
         Err(_) => Err(BackupError::Store("it does not respond".to_owned())),
     };
     match result {
-        Ok(has_writes) => Ok(Some(has_writes)),
+        Ok(has_writes) => Ok(Ok(has_writes)),
         Err(error @ BackupError::Older(_)) => Err(error),
-        Err(BackupError::Newer(_)) => Ok(Some(true)),
-        Err(error) => {
-            tracing::warn!(%error, "cannot check whether the backup location has data");
-            Ok(None)
-        }
+        Err(BackupError::Newer(_)) => Ok(Ok(true)),
+        Err(error) => Ok(Err(error.to_string())),
     }
 }
 

@@ -127,6 +127,7 @@ impl Site {
             Obstacle::MovedAside => "waits instead of founding",
             Obstacle::PeerHasData { .. } => "waits for a peer with data",
             Obstacle::BackupHasData => "waits for a backup with data",
+            Obstacle::BackupUnreadable(_) => "waits for an unreadable backup",
             Obstacle::Fork(_) => "waits with another timeline",
             Obstacle::Fence(fence) if fence.has_later_entries() => "waits with later entries",
             Obstacle::Fence(_) => "waits behind a fence",
@@ -186,17 +187,18 @@ impl Site {
 
     fn read_backup(&mut self, index: usize) -> Event {
         if self.is_bystander(index) {
-            return Event::ReadBackup(None);
+            // Its operator has allowed a second cluster in this location.
+            return Event::ReadBackup(Ok(false));
         }
         let location = self.promise.as_ref().and_then(|promise| promise.backup.clone());
         let Some(location) = location else {
-            return Event::ReadBackup(Some(false));
+            return Event::ReadBackup(Ok(false));
         };
         if self.rng.one_in(3) {
-            return Event::ReadBackup(None);
+            return Event::ReadBackup(Err("it does not respond".to_owned()));
         }
         let histories = location.timelines().expect("a store in memory");
-        Event::ReadBackup(Some(histories.highest_revision() > 1))
+        Event::ReadBackup(Ok(histories.highest_revision() > 1))
     }
 
     /// Creates the identity of a member without `--join`. Its start writes the first state.
