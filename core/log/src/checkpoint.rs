@@ -17,7 +17,7 @@ use crate::directory_id::DirectoryId;
 use crate::disk::{Disk, DiskError};
 use crate::error::{FORMAT_VERSION, LogError};
 use crate::identity_file::read_incarnation;
-use crate::names::FileKind;
+use crate::names::{FileKind, RECEIVED_MARKER, UNFINISHED, checkpoint_name, checkpoint_index};
 use crate::position::Position;
 use crate::reserve::with_reserve;
 
@@ -31,13 +31,6 @@ pub(crate) const BLOCK_HEAD: usize = 12;
 const BLOCK_TARGET: usize = 64 << 10;
 /// The default for [`CheckpointWriter::set_piece_bytes`].
 const PIECE_BYTES: u64 = 1 << 20;
-const SUFFIX: &str = ".checkpoint";
-/// Suffix of corrupt checkpoints.
-pub(crate) const REJECTED: &str = ".bad";
-/// Suffix of an empty file that marks a checkpoint written by
-/// [`CheckpointWriter::finish_received_state`].
-pub(crate) const RECEIVED_MARKER: &str = ".alone";
-pub(crate) const UNFINISHED: &str = "checkpoint.tmp";
 
 /// The kind of a block.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -66,16 +59,6 @@ pub struct CheckpointHead {
     pub position: Position,
     /// Metadata of the caller, opaque to this crate.
     pub meta: Bytes,
-}
-
-pub(crate) fn checkpoint_name(index: u64) -> String {
-    format!("{index:020}{SUFFIX}")
-}
-
-pub(crate) fn checkpoint_index(name: &str) -> Option<u64> {
-    let index = name.strip_suffix(SUFFIX)?.parse().ok()?;
-    // `parse` also accepts a sign and other widths. Only the name that we would write counts.
-    (checkpoint_name(index) == name).then_some(index)
 }
 
 fn marker_name(index: u64) -> String {

@@ -16,6 +16,7 @@ use alloc::vec::Vec;
 
 use quorate_planted::planted;
 
+use crate::names::{END_RECORD_FILE};
 use crate::bytes::{Fields, crc32c};
 use crate::directory_id::DirectoryId;
 use crate::disk::{Disk, DiskError, DiskErrorKind, replace_file};
@@ -25,8 +26,6 @@ use crate::record::{HardState, MAX_NUMBER};
 use crate::reserve::with_reserve;
 use crate::segment::{BLOCK_BYTES, segment_name};
 
-/// The name of the file with the end record.
-pub const END_RECORD_FILE: &str = "log-end";
 const MAGIC: [u8; 8] = *b"QRTLEND\0";
 /// Offset of the checksum, which is the last field.
 const CRC_AT: usize = 68;

@@ -36,7 +36,7 @@ fn read_version<D: Disk>(disk: &D, name: &str) -> Result<Option<u32>, DiskError>
         identity_file::CRC_AT
     } else if segment::segment_number(name).is_some() {
         segment::CRC_AT
-    } else if checkpoint::checkpoint_index(name).is_some() {
+    } else if crate::names::checkpoint_index(name).is_some() {
         checkpoint::CRC_AT
     } else {
         return Ok(None);

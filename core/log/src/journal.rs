@@ -24,7 +24,6 @@ use bytes::Bytes;
 use quorate_planted::planted;
 
 pub(crate) use self::open::start;
-pub(crate) use self::probe::PROBE_FILE;
 use crate::batch::{BATCH_HEAD, BatchChecksum, batch_bytes};
 use crate::directory_id::DirectoryId;
 use crate::disk::{Disk, DiskError};

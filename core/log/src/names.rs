@@ -1,4 +1,4 @@
-//! Recognizes the names of the files that this crate writes.
+//! The names of the files that this crate writes.
 //!
 //! An operator may keep other files in the data directory, such as `nightly.db.tmp`. So a suffix
 //! is not enough: a name must be exactly one that we would write.
@@ -6,16 +6,27 @@
 //! NAMES-1: only files with our own names are removed, renamed, resized or reused.
 
 use alloc::format;
+use alloc::string::String;
 
-use crate::checkpoint::{RECEIVED_MARKER, REJECTED, UNFINISHED, checkpoint_index};
 use crate::defrag_record::DEFRAG_FILE;
 use crate::disk::TEMPORARY;
-use crate::end_record::END_RECORD_FILE;
 use crate::identity_file::NAME as IDENTITY_FILE;
-use crate::journal::PROBE_FILE;
-use crate::reserve::{CHECKPOINT_SPARE, SPARE};
-use crate::rewind::pending_segment;
 use crate::segment::segment_number;
+
+/// The name of the file with the end record.
+pub const END_RECORD_FILE: &str = "log-end";
+pub(crate) const PROBE_FILE: &str = "probe.tmp";
+pub(crate) const SPARE: &str = ".spare";
+pub(crate) const CHECKPOINT_SPARE: &str = "checkpoint.spare";
+const CHECKPOINT: &str = ".checkpoint";
+/// Suffix of corrupt checkpoints.
+pub(crate) const REJECTED: &str = ".bad";
+/// Suffix of an empty file that marks a checkpoint written by
+/// [`crate::CheckpointWriter::finish_received_state`].
+pub(crate) const RECEIVED_MARKER: &str = ".alone";
+pub(crate) const UNFINISHED: &str = "checkpoint.tmp";
+/// The suffix of the segment that ends the journal, until a rewind is finished.
+const PENDING: &str = ".rewind.tmp";
 
 /// The purpose of one of our files. See docs/formats/data-dir.md.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -69,6 +80,26 @@ impl FileKind {
             }
         }
     }
+}
+
+pub(crate) fn checkpoint_name(index: u64) -> String {
+    format!("{index:020}{CHECKPOINT}")
+}
+
+pub(crate) fn checkpoint_index(name: &str) -> Option<u64> {
+    let index = name.strip_suffix(CHECKPOINT)?.parse().ok()?;
+    // `parse` also accepts a sign and other widths. Only the name that we would write counts.
+    (checkpoint_name(index) == name).then_some(index)
+}
+
+pub(crate) fn pending_name(segment: u32) -> String {
+    format!("{segment:010}{PENDING}")
+}
+
+/// The number of the segment that the file with this name will replace, if it is such a file.
+pub(crate) fn pending_segment(name: &str) -> Option<u32> {
+    let segment = name.strip_suffix(PENDING)?.parse().ok()?;
+    (pending_name(segment) == name).then_some(segment)
 }
 
 /// Whether `name` is a number, padded with zeros to `width` digits, and then `suffix`.

@@ -6,11 +6,8 @@ use alloc::vec::Vec;
 use bytes::{Buf, Bytes};
 
 use crate::bytes::{Fields, crc32c};
-use crate::checkpoint::{
-    BLOCK_HEAD, BlockKind, CRC_AT, CheckpointHead, FILE_HEAD, MAGIC, REJECTED, block_crc,
-    checkpoint_name, decode_head, file_head, is_received_state, list_checkpoints,
-    remove_unfinished,
-};
+use crate::checkpoint::{BLOCK_HEAD, BlockKind, CRC_AT, CheckpointHead, FILE_HEAD, MAGIC, block_crc, decode_head, file_head, is_received_state, list_checkpoints, remove_unfinished};
+use crate::names::{REJECTED, checkpoint_name};
 use crate::directory_id::DirectoryId;
 use crate::disk::Disk;
 use crate::error::{Corrupt, LogError, check_version};

@@ -38,7 +38,7 @@ use crate::batch_reader::BatchReader;
 use crate::defrag_record::DefragRecord;
 use crate::directory_id::DirectoryId;
 use crate::disk::{Disk, DiskError, DiskErrorKind};
-use crate::names::FileKind;
+use crate::names::{FileKind, SPARE, CHECKPOINT_SPARE};
 use crate::position::{Link, SEGMENT_HEAD};
 use crate::segment::{
     Config, begin_segment, fill_with_zeros, intact_header, list_segments, segment_name,
@@ -64,9 +64,6 @@ const RELEASE_STEPS: u64 = 16;
 /// Retries of a write after the last release. btrfs may refuse a write although it has space, while
 /// another allocation is failing.
 const MAX_RETRIES: u32 = 10;
-
-pub(crate) const SPARE: &str = ".spare";
-pub(crate) const CHECKPOINT_SPARE: &str = "checkpoint.spare";
 
 /// Disk space reserved in one data directory. There must be only one `Reserve` per directory, and
 /// [`prepare_segment`] must not run at the same time as one of its methods.

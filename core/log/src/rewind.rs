@@ -9,24 +9,13 @@
 use alloc::format;
 use alloc::string::String;
 
+use crate::names::{pending_name, pending_segment};
 use crate::disk::{Disk, DiskError, DiskErrorKind, file_exists, replace_file};
 use crate::reserve::with_reserve;
 use crate::segment::{list_segments, segment_name};
 
 /// Length of the segment that replaces the removed ones, in bytes.
 pub(crate) const SHORT_SEGMENT: u32 = 1024;
-/// The suffix of that segment until the rewind is finished.
-const SUFFIX: &str = ".rewind.tmp";
-
-fn pending_name(segment: u32) -> String {
-    format!("{segment:010}{SUFFIX}")
-}
-
-/// The number of the segment that the file with this name will replace, if it is such a file.
-pub(crate) fn pending_segment(name: &str) -> Option<u32> {
-    let segment = name.strip_suffix(SUFFIX)?.parse().ok()?;
-    (pending_name(segment) == name).then_some(segment)
-}
 
 /// Decides that the journal ends with `segment`, which will have this content. Returns false, and
 /// decides nothing, if the disk is full.

@@ -11,7 +11,8 @@ use quorate_planted::planted;
 
 use crate::batch_reader::{Batch, BatchReader};
 use crate::bytes::crc32c;
-use crate::checkpoint::{CheckpointHead, checkpoint_name, is_received_state, list_checkpoints};
+use crate::checkpoint::{CheckpointHead, is_received_state, list_checkpoints};
+use crate::names::{checkpoint_name};
 use crate::directory_id::DirectoryId;
 use crate::disk::{Disk, DiskError, if_readable};
 use crate::end_record::EndRecord;

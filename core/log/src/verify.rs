@@ -6,7 +6,8 @@ use alloc::vec::Vec;
 use core::fmt;
 
 use crate::batch_reader::{BatchReader, NextBatch};
-use crate::checkpoint::{checkpoint_name, list_checkpoints};
+use crate::checkpoint::{list_checkpoints};
+use crate::names::{checkpoint_name};
 use crate::directory_id::DirectoryId;
 use crate::disk::Disk;
 use crate::error::{Corrupt, LogError};

@@ -6,7 +6,6 @@
 
 mod blob;
 mod check;
-mod format;
 mod growth;
 pub mod mirror;
 pub mod tree;
@@ -17,7 +16,7 @@ mod writes;
 pub use crate::request_id::RequestId;
 pub use blob::Blob;
 pub use check::RequestLimits;
-pub use format::{FIRST_FORMAT, FORMAT, GUEST_FORMAT, RENEWAL_FORMAT, TOKEN_HASH_FORMAT};
+pub use crate::format::{FIRST_FORMAT, FORMAT, GUEST_FORMAT, RENEWAL_FORMAT, TOKEN_HASH_FORMAT};
 pub use values::CarriedValue;
 pub use wire::{DecodeError, Proposal};
 

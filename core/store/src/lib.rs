@@ -160,6 +160,7 @@ pub mod command;
 mod cost;
 mod difference;
 mod digest;
+mod format;
 mod history;
 mod key;
 mod key_set;

@@ -4,7 +4,7 @@
 //! restored point, neither default is safe. With the key, the former holder has the lock again.
 //! Without it, any client can take the lock while the current holder still uses it.
 //!
-//! LOCKS-1: a restore keeps or omits such keys only if the operator has chosen that, or if they
+//! HOLDERS-1: a restore keeps or omits such keys only if the operator has chosen that, or if they
 //!     have the same holders in the cluster's latest state.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -95,7 +95,7 @@ impl Locks {
         self.holders.keys().cloned().collect()
     }
 
-    /// Checks that these locks can replace those of a `later` state (LOCKS-1).
+    /// Checks that these locks can replace those of a `later` state (HOLDERS-1).
     pub(crate) fn check_against(&self, later: &Self) -> Result<(), StaleLocks> {
         let mut changed = BTreeSet::new();
         for key in self.holders.keys().chain(later.holders.keys()) {
@@ -110,7 +110,7 @@ impl Locks {
     }
 }
 
-/// Checks that data with these leased `keys` can replace an unknown later state (LOCKS-1).
+/// Checks that data with these leased `keys` can replace an unknown later state (HOLDERS-1).
 pub(crate) fn check_against_unknown(keys: Vec<Key>) -> Result<(), StaleLocks> {
     if keys.is_empty() { Ok(()) } else { Err(StaleLocks::Unknown(keys)) }
 }
@@ -143,7 +143,7 @@ mod tests {
         Err(StaleLocks::Changed(vec![Key::from(key.as_bytes())]))
     }
 
-    /// LOCKS-1
+    /// HOLDERS-1
     #[test]
     fn any_change_of_a_holder_needs_a_choice() {
         let restored = locks(&[("a", 1, 7)]);

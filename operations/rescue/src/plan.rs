@@ -462,7 +462,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Refuses to replace a later state's locks unless the operator has chosen how (LOCKS-1).
+    /// Refuses to replace a later state's locks unless the operator has chosen how (HOLDERS-1).
     /// `has_lost_writes`: the data lacks writes that no other timeline shows.
     fn check_locks(
         &self,

@@ -5,7 +5,7 @@
 //! itself, because all machines of the new cluster must get the same state.
 //!
 //! A key with a lease comes back with its old owner, who may have given it up since. The operator
-//! then chooses whether to keep such keys (LOCKS-1). If they are left out, the leases must go, too:
+//! then chooses whether to keep such keys (HOLDERS-1). If they are left out, the leases must go, too:
 //! many holders of a lock only renew their lease, and would not notice that the key is gone.
 //!
 //! FOLDER-5: the founders of a restored cluster agree on its timeline and its first revision, which
@@ -35,7 +35,7 @@ pub struct RestoreSettings {
     pub is_current: bool,
     /// Restore the keys with a lease or TTL, even if their holders may have changed.
     pub keeps_leased_keys: bool,
-    /// The time that gives the first revision (REVISIONS-1). Founders with `--join` must all pass
+    /// The time that gives the first revision (FENCING-1). Founders with `--join` must all pass
     /// the same one, or 0 to start above their backup location.
     pub now: UnixMs,
     /// The new cluster may replace the timelines in its backup location.
@@ -176,7 +176,7 @@ impl Restoration {
         Ok((first, notes))
     }
 
-    /// The first revision of the new timeline `id`, whose data is at `revision` (REVISIONS-1).
+    /// The first revision of the new timeline `id`, whose data is at `revision` (FENCING-1).
     /// `highest` is the highest revision that any source shows.
     fn first_revision(
         &self,

@@ -9,7 +9,7 @@
 //! the clock is not above the sources, the new cluster starts [`REVISION_BUMP`] above them instead.
 //! The operator may also choose the exact jump.
 //!
-//! REVISIONS-1: by default, two restores of one source repeat no revision.
+//! FENCING-1: by default, two restores of one source repeat no revision.
 
 use quorate_planted::planted;
 use quorate_store::UnixMs;
@@ -113,7 +113,7 @@ mod tests {
         first_revision(5, u64::MAX, None, NOW).unwrap_err();
     }
 
-    /// REVISIONS-1
+    /// FENCING-1
     #[test]
     fn a_later_restore_starts_higher_even_from_the_data_of_a_restored_cluster() {
         let restore = |revision, seconds: u64| {

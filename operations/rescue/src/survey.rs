@@ -90,7 +90,7 @@ pub struct Settings {
     pub empty_bytes: u64,
     /// A random number that is not 0, for the ids of the new cluster.
     pub random: u64,
-    /// The time at which the command began. It gives the first revision (REVISIONS-1).
+    /// The time at which the command began. It gives the first revision (FENCING-1).
     pub now: UnixMs,
 }
 
@@ -142,7 +142,7 @@ pub struct Options {
     pub ignores_backup: bool,
     /// Leave out all leases, and the keys that have a lease or a TTL.
     pub omits_leased_keys: bool,
-    /// Keep them, even if their holders may have changed (LOCKS-1).
+    /// Keep them, even if their holders may have changed (HOLDERS-1).
     pub keeps_leased_keys: bool,
     /// In a restore from a backup in `from`: its [`RestoredPoint::is_latest`].
     pub is_latest_point: bool,

@@ -277,7 +277,7 @@ fn a_damaged_record_is_given_up_only_by_name() {
     }
 }
 
-/// REVISIONS-1
+/// FENCING-1
 #[test]
 fn a_clock_that_is_behind_needs_a_backup_location_or_a_bump() {
     let mut site = MemorySite::new("a");

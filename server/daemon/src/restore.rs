@@ -114,7 +114,7 @@ pub(crate) fn restore_source(
     Ok(format!("--restore-from at {}", cluster.summary()))
 }
 
-/// The time from which all `founders` derive the first revision (REVISIONS-1).
+/// The time from which all `founders` derive the first revision (FENCING-1).
 fn shared_time(
     requested_at: Option<UnixMs>,
     founders: usize,

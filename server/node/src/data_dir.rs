@@ -160,6 +160,26 @@ fn is_auxiliary(name: &OsStr) -> bool {
         || name == AUDIT_MARKER
 }
 
+/// The names of the subdirectories with the files of earlier members, sorted.
+fn list_moved(path: &Path) -> io::Result<Vec<String>> {
+    let entries = match fs::read_dir(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        other => other?,
+    };
+    let mut names = Vec::new();
+    for entry in entries {
+        let entry = entry?;
+        if let Ok(name) = entry.file_name().into_string()
+            && name.starts_with(MOVED)
+            && entry.file_type()?.is_dir()
+        {
+            names.push(name);
+        }
+    }
+    names.sort();
+    Ok(names)
+}
+
 fn sync(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
@@ -171,7 +191,7 @@ pub fn check_unused(path: &Path) -> Result<(), CreateError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         other => other.map_err(failed(path))?,
     };
-    let had_member = !aside::list_moved(path).map_err(failed(path))?.is_empty();
+    let had_member = !list_moved(path).map_err(failed(path))?.is_empty();
     let mut result = Ok(());
     for entry in entries {
         let name = entry.map_err(failed(path))?.file_name();

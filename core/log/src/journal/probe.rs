@@ -7,10 +7,9 @@
 //! PROBE-1: a probe changes no file of the journal, and takes no space from the reserve.
 
 use super::Journal;
+use crate::names::{PROBE_FILE};
 use crate::disk::{Disk, DiskError, DiskErrorKind};
 use crate::segment::BLOCK_BYTES;
-
-pub(crate) const PROBE_FILE: &str = "probe.tmp";
 
 impl<D: Disk> Journal<D> {
     /// Creates, writes and removes a file. `must_sync` also tests the device, which is unnecessary

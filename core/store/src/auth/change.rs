@@ -4,7 +4,7 @@ use alloc::string::String;
 
 use super::{Access, Auth, HashedLogin, Login, ROOT, Reply, Role, User, tree};
 use crate::KeyRange;
-use crate::command::GUEST_FORMAT;
+use crate::format::GUEST_FORMAT;
 use crate::refusal::AuthRefusal as Refusal;
 
 /// A change of users and roles, or a login. Passwords are bcrypt hashes.

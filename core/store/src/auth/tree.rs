@@ -351,7 +351,7 @@ fn pattern_of(range: &KeyRange) -> Option<String> {
 mod tests {
     use super::*;
     use crate::codec::Wire as _;
-    use crate::command::{FIRST_FORMAT, FORMAT};
+    use crate::format::{FIRST_FORMAT, FORMAT};
 
     #[test]
     fn patterns_round_trip_through_ranges() {

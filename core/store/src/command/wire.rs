@@ -13,7 +13,7 @@ use crate::codec::{Read, Tagged as _, Wire, Write};
 use crate::{ClusterTime, KeyEnd, KeyRange, MemberChange, Requester, UnixMs, auth, wire};
 
 use super::check::MAX_DEPTH;
-use super::format::{FIRST_FORMAT, FORMAT, TOKEN_HASH_FORMAT};
+use crate::format::{FIRST_FORMAT, FORMAT, TOKEN_HASH_FORMAT};
 use super::{
     Blob, Command, Compare, DeleteRange, Op, Operand, Operation, Put, Range, Relation, RequestId,
     RequestLimits, Sort, SortTarget, Txn, UndoMark, UndoTarget,

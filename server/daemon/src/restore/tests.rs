@@ -82,7 +82,7 @@ fn a_missing_directory_is_not_an_empty_location() {
     assert_eq!(survey(&location).unwrap(), None);
 }
 
-/// REVISIONS-1
+/// FENCING-1
 #[test]
 fn several_founders_need_a_recent_time_of_the_request() {
     let now = UnixMs(1_800_000_000_000);

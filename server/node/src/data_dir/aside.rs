@@ -17,7 +17,7 @@ use quorate_member::join::AGREEMENT_FILE;
 use rustix::io::Errno;
 
 use super::{
-    ETCD_MARKER, IDENTITY, MOVED, UNFINISHED, exists, file_kind, is_data_file, is_member_file,
+    ETCD_MARKER, IDENTITY, MOVED, UNFINISHED, exists, file_kind, is_data_file, is_member_file, list_moved,
     put_in_place, sync,
 };
 use crate::disk::FsDisk;
@@ -39,26 +39,6 @@ pub fn moved(path: &Path) -> Vec<String> {
         tracing::warn!(%error, "cannot list the directories of earlier members");
         Vec::new()
     })
-}
-
-/// As [`moved`], for a caller that changes files.
-pub(super) fn list_moved(path: &Path) -> io::Result<Vec<String>> {
-    let entries = match fs::read_dir(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        other => other?,
-    };
-    let mut names = Vec::new();
-    for entry in entries {
-        let entry = entry?;
-        if let Ok(name) = entry.file_name().into_string()
-            && name.starts_with(MOVED)
-            && entry.file_type()?.is_dir()
-        {
-            names.push(name);
-        }
-    }
-    names.sort();
-    Ok(names)
 }
 
 /// The paths of these subdirectories, and the disk space that their files take, in bytes.

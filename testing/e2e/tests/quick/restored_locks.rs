@@ -1,4 +1,4 @@
-//! LOCKS-1 with real processes: when a restore asks about the keys with a lease or TTL.
+//! HOLDERS-1 with real processes: when a restore asks about the keys with a lease or TTL.
 
 use quorate_testkit::{Member, Output, program, run, server, single};
 use serde_json::json;

@@ -211,7 +211,7 @@ fn machines_agree_on_a_restore_and_the_next_one_starts_above_it() {
     assert!(next.1 > first.1);
 }
 
-/// REVISIONS-1
+/// FENCING-1
 #[test]
 fn a_second_restore_of_a_snapshot_starts_above_the_first() {
     let (_, first, compacted) = restore_sample(&[]).unwrap();
@@ -236,7 +236,7 @@ fn a_snapshot_that_is_ahead_of_the_clock_needs_a_chosen_bump() {
     assert!(error.contains("pass --bump-revision=19999999994"), "{error}");
 }
 
-/// LOCKS-1
+/// HOLDERS-1
 #[test]
 fn only_etcds_commands_restore_the_leased_keys_of_a_snapshot_unasked() {
     for command in [&["restore", "--from"][..], &["util", "import"]] {

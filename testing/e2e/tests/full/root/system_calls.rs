@@ -3,9 +3,9 @@
 //! A workload first runs with strace recording the calls. It then runs once for each recorded call,
 //! on a new cluster, with strace answering that call with EPERM.
 //!
-//! CALLS-1: no response is wrong, whichever call fails.
-//! CALLS-2: the workload succeeds, or the member reports the system's error.
-//! CALLS-3: once the call works again, the member recovers, with all acknowledged writes. It needs
+//! SYSCALLS-1: no response is wrong, whichever call fails.
+//! SYSCALLS-2: the workload succeeds, or the member reports the system's error.
+//! SYSCALLS-3: once the call works again, the member recovers, with all acknowledged writes. It needs
 //!     a restart only if it has exited, or says so.
 //!
 //! `QUORATE_CALLS=fdatasync,mincore` selects some of the calls.
@@ -126,7 +126,7 @@ fn fail(workload: Workload, call: &str) -> Result<String> {
     // The server's log needs `write`, so it cannot report that failure.
     ensure!(
         failures.is_empty() || report.is_some() || call == "write",
-        "CALLS-2: {failures}\n{}",
+        "SYSCALLS-2: {failures}\n{}",
         site.victim.log_tail()
     );
     site.recover()?;

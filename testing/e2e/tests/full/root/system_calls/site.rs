@@ -148,7 +148,7 @@ impl Site {
     pub(super) fn check_read(&mut self, key: &str) -> Result<()> {
         let found = self.step("get", |site| site.get(key));
         if let Some((found, expected)) = found.zip(self.acknowledged.get(key)) {
-            ensure!(found == *expected, "CALLS-1: {key} is {found:.100}");
+            ensure!(found == *expected, "SYSCALLS-1: {key} is {found:.100}");
         }
         Ok(())
     }
@@ -161,7 +161,7 @@ impl Site {
         let file = self.directory.path().join("snapshot").display().to_string();
         if self.step("snapshot", |site| site.ctl(&["snapshot", "save", &file])).is_some() {
             let output = run(program("quorate").args(["util", "snapshot", "status", &file]));
-            ensure!(output.code == Some(0), "CALLS-1: the snapshot is damaged: {}", output.text);
+            ensure!(output.code == Some(0), "SYSCALLS-1: the snapshot is damaged: {}", output.text);
         }
         Ok(())
     }
@@ -174,7 +174,7 @@ impl Site {
         if revision >= Some(self.revision) { Ok(()) } else { Err(text) }
     }
 
-    /// Checks CALLS-3, after the fault has ended.
+    /// Checks SYSCALLS-3, after the fault has ended.
     pub(super) fn recover(&mut self) -> Result<()> {
         self.victim.process().allow_panics();
         // It may still be stopping because of the fault.
@@ -187,11 +187,11 @@ impl Site {
             let status = self.ctl_output(&["status"]).text;
             Ok(status.contains("tolerates 1 member failure").then_some(()))
         });
-        recovered.with_context(|| format!("CALLS-3: {}", self.victim.log_tail()))?;
+        recovered.with_context(|| format!("SYSCALLS-3: {}", self.victim.log_tail()))?;
         for (key, expected) in &self.acknowledged {
             let found = try_wait_for(key, STEP_TIMEOUT, || Ok(self.get(key).ok()));
-            let found = found.with_context(|| format!("CALLS-3: {:?}", self.get(key).err()))?;
-            ensure!(found == *expected, "CALLS-3: {key} is {found:.100}");
+            let found = found.with_context(|| format!("SYSCALLS-3: {:?}", self.get(key).err()))?;
+            ensure!(found == *expected, "SYSCALLS-3: {key} is {found:.100}");
         }
         let backed_up = try_wait_for("the backup", TIMEOUT, || {
             let status = self.backup_status();
@@ -203,7 +203,7 @@ impl Site {
             }
             Ok(status.and_then(|()| self.ctl(&["backup", "verify"])).ok())
         });
-        backed_up.with_context(|| format!("CALLS-3: {:?}", self.backup_status()))?;
+        backed_up.with_context(|| format!("SYSCALLS-3: {:?}", self.backup_status()))?;
         Ok(())
     }
 }
