@@ -50,7 +50,7 @@ use quorate_store::{Operation, Outcome, Reply, Requester, Revision, Store};
 use tonic::Status;
 
 use crate::audit::Source;
-use quorate_node::{Node, RangeLimits, Unavailable};
+use quorate_node::{Linearized, Node, RangeLimits, Unavailable};
 
 pub(crate) use admission::caller;
 pub use decoder::Decoder;
@@ -121,13 +121,8 @@ impl Api {
         self.node.reader().view(read).await
     }
 
-    /// See [`quorate_node::Reader::view_trusted`].
-    async fn view_trusted<T>(&self, read: impl FnOnce(&Store) -> T) -> Result<T, Status> {
-        self.node.reader().view_trusted(read).await.map_err(status::unavailable)
-    }
-
     /// Waits until this member has applied every write acknowledged by any member before this call.
-    pub async fn linearize(&self) -> Result<(), Status> {
+    pub async fn linearize(&self) -> Result<Linearized<'_>, Status> {
         let caught_up = self.node.reader().read_index().await;
         caught_up.map_err(status::unavailable)
     }

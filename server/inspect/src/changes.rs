@@ -91,7 +91,7 @@ impl InspectApi<'_> {
         tokio::select! {
             biased;
             result = read_index => match result {
-                Ok(Ok(())) => Ok(true),
+                Ok(Ok(_)) => Ok(true),
                 // CHANGES-1: without a quorum, answer from the local state.
                 Ok(Err(Unavailable::TimedOut(_) | Unavailable::NoLeader | Unavailable::Stalled))
                 | Err(_) => Ok(false),

@@ -83,10 +83,10 @@ impl Leases {
                     call.receive(response.unwrap_or_default())
                 }
                 LeaseStep::LookUp => {
-                    self.base.state.view_trusted(|state| call.look_up(state)).await?
+                    self.base.state.view_unless_quarantined(|state| call.look_up(state)).await?
                 }
                 LeaseStep::AwaitReadIndex => {
-                    self.reader.read_index().await.map(|()| LeaseStep::LookUp)?
+                    self.reader.read_index().await.map(|_| LeaseStep::LookUp)?
                 }
                 LeaseStep::Propose(renewal) => {
                     let outcome = self.proposer.propose(&Requester::Member, renewal).await?;

@@ -132,9 +132,8 @@ impl Logins {
     /// [`LoginError`].
     pub async fn log_in(&self, name: &str, password: &str) -> Result<Arc<str>, LoginError> {
         // Catch up first, so that a password set on another member counts.
-        let caught_up = self.reader.read_index().await;
-        caught_up.map_err(LoginError::Unavailable)?;
-        let checked = self.reader.view_trusted(|store| {
+        let linearized = self.reader.read_index().await.map_err(LoginError::Unavailable)?;
+        let checked = linearized.view(|store| {
             let auth = store.auth();
             if !auth.is_enabled() {
                 return Err(LoginError::Refused(Refusal::NotEnabled));

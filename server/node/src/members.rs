@@ -38,8 +38,7 @@ impl Members {
     /// # Errors
     /// Those of [`crate::Reader::read_index`].
     pub async fn list_linearizable(&self) -> Result<Vec<MemberInfo>, Unavailable> {
-        self.proposer.reader.read_index().await?;
-        self.base.state.view_trusted(members_of).await
+        self.proposer.reader.read_index().await?.view_machine(members_of).await
     }
 
     /// Whether this member votes.

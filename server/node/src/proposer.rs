@@ -285,7 +285,7 @@ impl Proposer {
             unadmitted.ticket = None;
         }
         match event {
-            Event::ReadIndex => self.reader.read_index().await?,
+            Event::ReadIndex => _ = self.reader.read_index().await?,
             Event::ResponseMemory(cost) => {
                 let conversion_bytes = memory::conversion_bytes(cost.response_bytes);
                 // Even within the allowance: thousands of replies can be built at once.

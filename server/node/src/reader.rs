@@ -16,7 +16,7 @@
 //! | to read | call |
 //! |---|---|
 //! | the latest revision | [`Reader::revision`] |
-//! | users, leases or alarms after a read index | [`Reader::view_trusted`] |
+//! | users, leases or alarms after a read index | [`Linearized::view`] |
 //! | members | [`crate::Node::view_cluster`] |
 //! | one step of a long read | [`Reader::read_in_turn`] |
 //! | a range or a transaction of any size | [`Reader::range`], [`Reader::txn`] |
@@ -78,6 +78,7 @@
 mod access;
 mod encoder;
 mod hold;
+mod linearized;
 mod pace;
 mod pages;
 mod pinned;
@@ -89,6 +90,7 @@ mod values;
 pub use access::Reader;
 pub use encoder::RangeEncoder;
 pub use hold::SnapshotSource;
+pub use linearized::Linearized;
 pub use pace::Pace;
 pub use pages::{PAGE_BYTES, Pages, RangeSummary};
 pub use pinned::Pinned;

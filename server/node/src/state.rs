@@ -72,7 +72,7 @@ impl State {
 
     /// [`Self::view`] after a read index. A quarantine may have begun since, and an older state may
     /// have replaced this member's (P2). So the gate is checked under the lock.
-    pub(crate) async fn view_trusted<T>(
+    pub(crate) async fn view_unless_quarantined<T>(
         &self,
         look: impl FnOnce(&StateMachine) -> T,
     ) -> Result<T, Unavailable> {

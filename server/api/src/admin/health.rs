@@ -84,7 +84,7 @@ async fn linearizable_read(node: &Node) -> Result<(), String> {
         return Err("log writes to the disk are hanging".to_owned());
     }
     match tokio::time::timeout(READ_TIMEOUT, node.reader().read_index()).await {
-        Ok(Ok(())) => local_read(node).await,
+        Ok(Ok(_)) => local_read(node).await,
         Ok(Err(reason)) => Err(format!("etcdserver: {reason}")),
         Err(_) => Err("context deadline exceeded".to_owned()),
     }

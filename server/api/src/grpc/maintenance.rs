@@ -138,9 +138,9 @@ impl MaintenanceApi<'_> {
         let action = AlarmAction::try_from(request.action);
         let alarms = match (action, kind) {
             (Ok(AlarmAction::Get), _) => {
-                self.api.linearize().await?;
+                let linearized = self.api.linearize().await?;
                 let raised = |store: &Store| store.alarms().keys().copied().collect();
-                let mut raised: Vec<Alarm> = self.api.view_trusted(raised).await?;
+                let mut raised: Vec<Alarm> = linearized.view(raised).await.map_err(status::unavailable)?;
                 raised.retain(|alarm| kind.is_none_or(|kind| alarm.kind == kind));
                 raised.iter().map(convert::alarm).collect()
             }

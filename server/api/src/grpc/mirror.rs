@@ -42,8 +42,7 @@ impl MirrorApi<'_> {
             MirrorMethod::SetUsers => Ok(convert::users(decode(message)?)),
             MirrorMethod::Status => {
                 let StatusRequest { with_leases } = decode(message)?;
-                self.api.linearize().await?;
-                return Ok(self.mirror_status(with_leases).await);
+                return self.mirror_status(with_leases).await;
             }
         };
         let change = change.and_then(|change| change.check().map(|()| change));
@@ -67,9 +66,10 @@ impl MirrorApi<'_> {
         self.api.resources.mirror_proposed.send_replace(batch.revision);
     }
 
-    async fn mirror_status(&self, with_leases: bool) -> Bytes {
+    async fn mirror_status(&self, with_leases: bool) -> Result<Bytes, Status> {
+        let linearized = self.api.linearize().await?;
         let header = self.api.header(Revision::ZERO);
-        let status = self.api.view(|store| convert::status(store, header, with_leases));
-        framed(&status.await)
+        let status = linearized.view(|store| convert::status(store, header, with_leases));
+        Ok(framed(&status.await.map_err(status::unavailable)?))
     }
 }

@@ -23,7 +23,7 @@ use super::unary::{decode, framed};
 use super::{Api, status};
 use quorate_auth::Caller;
 use quorate_net::memory;
-use quorate_node::{LoginError, Node};
+use quorate_node::{Linearized, LoginError, Node};
 
 /// Waits for the memory of a response that has up to `factor` times the bytes of all users and
 /// roles. Most have only a few of them, so none is refused as too large.
@@ -140,55 +140,56 @@ impl AuthApi<'_> {
         Ok(Change::SetPassword { name: request.name, password })
     }
 
-    /// Catches up with the leader, and returns the user of a call. The admission may have checked
+    /// Catches up with the leader, and then identifies the caller. The admission may have checked
     /// the permission against an older state than the call reads, so the handler checks it again.
-    async fn current_requester(&self, caller: &Caller) -> Result<Requester, Status> {
-        self.api.linearize().await?;
-        self.api.requester(caller).await
+    async fn catch_up(&self, caller: &Caller) -> Result<(Linearized<'_>, Requester), Status> {
+        let linearized = self.api.linearize().await?;
+        Ok((linearized, self.api.requester(caller).await?))
     }
 
     async fn auth_status(&self) -> Result<Bytes, Status> {
-        self.api.linearize().await?;
+        let linearized = self.api.linearize().await?;
         let header = self.api.latest_header();
-        let status = self.api.view_trusted(|store| AuthStatusResponse {
+        let status = linearized.view(|store| AuthStatusResponse {
             header,
             enabled: store.auth().is_enabled(),
             auth_revision: store.auth().revision(),
         });
-        Ok(framed(&status.await?))
+        Ok(framed(&status.await.map_err(status::unavailable)?))
     }
 
     /// Lists the users or the roles. Both responses have the same fields.
     async fn list(&self, caller: &Caller, method: AuthMethod) -> Result<Bytes, Status> {
-        let requester = self.current_requester(caller).await?;
+        let (linearized, requester) = self.catch_up(caller).await?;
         self.api.permit_root(&requester).await?;
         reserve_for_copies(&self.api.node, 3).await.map_err(status::no_memory)?;
         let header = self.api.latest_header();
-        let names = self.api.view_trusted(|store| match method {
+        let names = linearized.view(|store| match method {
             AuthMethod::UserList => store.auth().users().keys().cloned().collect(),
             _ => store.auth().roles().keys().cloned().collect(),
         });
-        Ok(framed(&AuthUserListResponse { header, users: names.await? }))
+        Ok(framed(&AuthUserListResponse { header, users: names.await.map_err(status::unavailable)? }))
     }
 
     async fn user(&self, caller: &Caller, request: AuthUserGetRequest) -> Result<Bytes, Status> {
-        let requester = self.current_requester(caller).await?;
+        let (linearized, requester) = self.catch_up(caller).await?;
         let name = request.name;
         let is_caller = matches!(&requester, Requester::User { name: user, .. } if **user == name);
         // Check before the lookup, so that other users cannot probe which names exist.
         self.api.permit(&requester, |_, rights| is_caller || rights.is_root()).await?;
         reserve_for_copies(&self.api.node, 3).await.map_err(status::no_memory)?;
         let header = self.api.latest_header();
-        let roles = self.api.view_trusted(|store| {
+        let roles = linearized.view(|store| {
             let user = store.auth().users().get(&name)?;
             Some(store.auth().present_roles(user).cloned().collect())
         });
-        let roles = roles.await?.ok_or_else(|| status::auth(Refusal::UserNotFound(name)))?;
+        let roles = roles.await.map_err(status::unavailable)?;
+        let roles = roles.ok_or_else(|| status::auth(Refusal::UserNotFound(name)))?;
         Ok(framed(&AuthUserGetResponse { header, roles }))
     }
 
     async fn role(&self, caller: &Caller, request: AuthRoleGetRequest) -> Result<Bytes, Status> {
-        let requester = self.current_requester(caller).await?;
+        let (linearized, requester) = self.catch_up(caller).await?;
         let name = request.role;
         self.api
             .permit(&requester, |store, rights| {
@@ -201,8 +202,8 @@ impl AuthApi<'_> {
             .await?;
         reserve_for_copies(&self.api.node, 8).await.map_err(status::no_memory)?;
         let header = self.api.latest_header();
-        let role = self.api.view_trusted(|store| store.auth().roles().get(&name).cloned());
-        let Some(role) = role.await? else {
+        let role = linearized.view(|store| store.auth().roles().get(&name).cloned());
+        let Some(role) = role.await.map_err(status::unavailable)? else {
             return Err(status::auth(Refusal::RoleNotFound(name)));
         };
         // The root role needs no stored permissions. Like etcd, report access to all keys.

@@ -100,8 +100,8 @@ async fn identify(
             return Ok(node.reader().view(anonymous).await);
         }
         // Authentication may have been enabled again since, through the other API.
-        node.reader().read_index().await.map_err(IdentifyError::Unavailable)?;
-        return node.reader().view_trusted(anonymous).await.map_err(IdentifyError::Unavailable);
+        let linearized = node.reader().read_index().await.map_err(IdentifyError::Unavailable)?;
+        return linearized.view(anonymous).await.map_err(IdentifyError::Unavailable);
     };
     let (name, password) = basic(header).ok_or(IdentifyError::Token)?;
     node.logins().authenticate(&name, &password).await

@@ -132,7 +132,7 @@ impl BackupDriver {
                 }
                 Effect::ReadIndex => {
                     let confirmed = self.runtime.block_on(self.backups.reader.read_index());
-                    respond(confirmed.map_err(BackupError::member))
+                    respond(confirmed.map(drop).map_err(BackupError::member))
                 }
                 Effect::Branch(change) => {
                     let operation = Operation::Member { id: 0, change };

@@ -16,6 +16,7 @@ use quorate_store::{Alarm, CostLimits, Revision, Store, Values};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
+use super::linearized::Linearized;
 use super::values::Waits;
 use crate::base::Base;
 use crate::error::{TIMED_OUT, Unavailable};
@@ -57,17 +58,10 @@ impl Reader {
         if self.base.published.is_incomplete() { Err(Unavailable::Incomplete) } else { Ok(()) }
     }
 
-    /// Looks at the store, without its values. Does not wait, not even during a quarantine.
+    /// Looks at the store, without its values. Does not wait, not even during a quarantine, so the
+    /// state may be old. For a linearizable view, see [`Self::read_index`].
     pub async fn view<T>(&self, look: impl FnOnce(&Store) -> T) -> T {
         self.base.state.view(|state_machine| look(state_machine.store())).await
-    }
-
-    /// [`Self::view`] for a linearizable read, after [`Self::read_index`].
-    ///
-    /// # Errors
-    /// [`Unavailable::Quarantined`], because the state may then be older than the read index.
-    pub async fn view_trusted<T>(&self, look: impl FnOnce(&Store) -> T) -> Result<T, Unavailable> {
-        self.base.state.view_trusted(|state_machine| look(state_machine.store())).await
     }
 
     /// [`Self::view`] for a `poll` function.
@@ -91,10 +85,11 @@ impl Reader {
     /// [`Unavailable::TimedOut`] or [`Unavailable::NoLeader`] if there is no leader,
     /// [`Unavailable::Stopped`], [`Unavailable::TooManyRequests`], [`Unavailable::Quarantined`],
     /// [`Unavailable::Stalled`].
-    pub async fn read_index(&self) -> Result<(), Unavailable> {
+    pub async fn read_index(&self) -> Result<Linearized<'_>, Unavailable> {
         self.base.state.admit()?;
         self.base.cluster.check_not_leaderless()?;
-        self.wait_for_read_index().await
+        self.wait_for_read_index().await?;
+        Ok(Linearized { state: &self.base.state })
     }
 
     /// [`Self::read_index`] for a caller that has no other member to turn to. It waits for a leader
@@ -147,8 +142,7 @@ impl Reader {
             return Ok(Ok(()));
         }
         // The permission may have just been granted through another member.
-        self.read_index().await?;
-        self.view_trusted(&check).await
+        self.read_index().await?.view(&check).await
     }
 
     /// Reads the store and its values. Waits while the state is quarantined.
