@@ -17,7 +17,7 @@ use crate::directory_id::DirectoryId;
 use crate::disk::{Disk, DiskError};
 use crate::error::{FORMAT_VERSION, LogError};
 use crate::identity_file::read_incarnation;
-use crate::names::{FileKind, RECEIVED_MARKER, UNFINISHED, checkpoint_name, checkpoint_index};
+use crate::names::{FileKind, RECEIVED_MARKER, UNFINISHED, checkpoint_index, checkpoint_name};
 use crate::position::Position;
 use crate::reserve::with_reserve;
 

@@ -16,11 +16,11 @@ use alloc::vec::Vec;
 
 use quorate_planted::planted;
 
-use crate::names::{END_RECORD_FILE};
 use crate::bytes::{Fields, crc32c};
 use crate::directory_id::DirectoryId;
 use crate::disk::{Disk, DiskError, DiskErrorKind, replace_file};
 use crate::error::{Corrupt, FORMAT_VERSION};
+use crate::names::END_RECORD_FILE;
 use crate::position::{EntryAt, MAX_SEGMENT};
 use crate::record::{HardState, MAX_NUMBER};
 use crate::reserve::with_reserve;

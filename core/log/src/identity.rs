@@ -11,12 +11,12 @@ use quorate_planted::planted;
 
 use crate::batch::END_MARK;
 use crate::checkpoint::{list_checkpoints, remove_unfinished};
-use crate::names::{checkpoint_name, END_RECORD_FILE};
 use crate::directory_id::DirectoryId;
 use crate::disk::{Disk, DiskError, DiskErrorKind, file_exists, replace_file};
-use crate::end_record::{EndRecord};
+use crate::end_record::EndRecord;
 use crate::error::{Corrupt, FORMAT_VERSION, LogError, UPGRADED_VERSION};
 use crate::identity_file::{Identity, NAME};
+use crate::names::{END_RECORD_FILE, checkpoint_name};
 use crate::position::SEGMENT_HEAD;
 use crate::read_checkpoint::CheckpointReader;
 use crate::reserve::{Batches, prepare_segment, with_reserve};

@@ -170,13 +170,13 @@ pub use checkpoint::{CheckpointHead, CheckpointWriter, remove_unfinished_checkpo
 pub use defrag_record::{DEFRAG_FILE, DefragRecord};
 pub use directory_id::DirectoryId;
 pub use disk::{Disk, DiskError, DiskErrorKind, file_exists, read_file, replace_file};
-pub use names::{END_RECORD_FILE, FileKind};
 pub use error::{Corrupt, FORMAT_VERSION, LogError, UPGRADED_VERSION};
 pub use files::{Files, ReadFiles};
 pub use format::check_format;
 pub use identity_file::Identity;
 pub use journal::Journal;
 pub use memory::MemoryDisk;
+pub use names::{END_RECORD_FILE, FileKind};
 pub use position::{EntryAt, Position};
 pub use read_checkpoint::{
     CheckpointReader, NewestCheckpoint, newest_checkpoint, retire_checkpoints,

@@ -6,11 +6,14 @@ use alloc::vec::Vec;
 use bytes::{Buf, Bytes};
 
 use crate::bytes::{Fields, crc32c};
-use crate::checkpoint::{BLOCK_HEAD, BlockKind, CRC_AT, CheckpointHead, FILE_HEAD, MAGIC, block_crc, decode_head, file_head, is_received_state, list_checkpoints, remove_unfinished};
-use crate::names::{REJECTED, checkpoint_name};
+use crate::checkpoint::{
+    BLOCK_HEAD, BlockKind, CRC_AT, CheckpointHead, FILE_HEAD, MAGIC, block_crc, decode_head,
+    file_head, is_received_state, list_checkpoints, remove_unfinished,
+};
 use crate::directory_id::DirectoryId;
 use crate::disk::Disk;
 use crate::error::{Corrupt, LogError, check_version};
+use crate::names::{REJECTED, checkpoint_name};
 use crate::position::Position;
 use crate::segment::list_segments;
 use crate::window::Window;

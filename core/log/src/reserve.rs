@@ -38,7 +38,7 @@ use crate::batch_reader::BatchReader;
 use crate::defrag_record::DefragRecord;
 use crate::directory_id::DirectoryId;
 use crate::disk::{Disk, DiskError, DiskErrorKind};
-use crate::names::{FileKind, SPARE, CHECKPOINT_SPARE};
+use crate::names::{CHECKPOINT_SPARE, FileKind, SPARE};
 use crate::position::{Link, SEGMENT_HEAD};
 use crate::segment::{
     Config, begin_segment, fill_with_zeros, intact_header, list_segments, segment_name,

@@ -6,11 +6,8 @@
 //!
 //! REWIND-1: after a crash at any step, the journal has the same entries and hard state as before.
 
-use alloc::format;
-use alloc::string::String;
-
-use crate::names::{pending_name, pending_segment};
 use crate::disk::{Disk, DiskError, DiskErrorKind, file_exists, replace_file};
+use crate::names::{pending_name, pending_segment};
 use crate::reserve::with_reserve;
 use crate::segment::{list_segments, segment_name};
 

@@ -6,13 +6,13 @@ use alloc::vec::Vec;
 use core::fmt;
 
 use crate::batch_reader::{BatchReader, NextBatch};
-use crate::checkpoint::{list_checkpoints};
-use crate::names::{checkpoint_name};
+use crate::checkpoint::list_checkpoints;
 use crate::directory_id::DirectoryId;
 use crate::disk::Disk;
 use crate::error::{Corrupt, LogError};
 use crate::identity_file::Identity;
 use crate::journal::start;
+use crate::names::checkpoint_name;
 use crate::position::{Link, Position, SEGMENT_HEAD};
 use crate::read_checkpoint::verify_checkpoint;
 use crate::record::Record;

@@ -13,10 +13,10 @@ mod values;
 mod wire;
 mod writes;
 
+pub use crate::format::{FIRST_FORMAT, FORMAT, GUEST_FORMAT, RENEWAL_FORMAT, TOKEN_HASH_FORMAT};
 pub use crate::request_id::RequestId;
 pub use blob::Blob;
 pub use check::RequestLimits;
-pub use crate::format::{FIRST_FORMAT, FORMAT, GUEST_FORMAT, RENEWAL_FORMAT, TOKEN_HASH_FORMAT};
 pub use values::CarriedValue;
 pub use wire::{DecodeError, Proposal};
 

@@ -1,4 +1,5 @@
-//! Finds the periods that a backup cannot restore, and reports them until the operator accepts that.
+//! Finds the periods that a backup cannot restore, and reports them until the operator accepts
+//! that.
 //!
 //! A gap has one of two causes. Entries are missing in the log, which a listing shows: each check
 //! lists the log after the newest full copy, and a background search lists the rest. Or objects
@@ -7,8 +8,8 @@
 //! An acknowledgement is an object of its own. So any member can write it, also to a store that
 //! forbids overwrites, and every later leader finds it.
 //!
-//! BACKUP-20: a leader reports a gap within the retention period until it is acknowledged, whichever
-//!     leader has caused it. It does not confirm its backup before it has searched the whole log.
+//! BACKUP-20: a leader reports a gap within the retention period until it is acknowledged,
+//!     whichever leader has caused it. It does not confirm its backup before it has searched the whole log.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;

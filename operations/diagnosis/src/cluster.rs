@@ -34,7 +34,8 @@ pub(crate) struct Cluster<'a> {
 pub(crate) struct StoreFacts {
     pub(crate) revision: Revision,
     pub(crate) is_auth_enabled: bool,
-    /// Whether v2 clients may read all of v2's keys without a login, although authentication is enabled.
+    /// Whether v2 clients may read all of v2's keys without a login, although authentication is
+    /// enabled.
     pub(crate) is_open_to_guests: bool,
     /// The migration for which the store rejects writes.
     pub(crate) mirror: Option<Mirror>,

@@ -5,8 +5,8 @@
 //! itself, because all machines of the new cluster must get the same state.
 //!
 //! A key with a lease comes back with its old owner, who may have given it up since. The operator
-//! then chooses whether to keep such keys (HOLDERS-1). If they are left out, the leases must go, too:
-//! many holders of a lock only renew their lease, and would not notice that the key is gone.
+//! then chooses whether to keep such keys (HOLDERS-1). If they are left out, the leases must go,
+//! too: many holders of a lock only renew their lease, and would not notice that the key is gone.
 //!
 //! FOLDER-5: the founders of a restored cluster agree on its timeline and its first revision, which
 //!     is above all revisions that earlier clusters of the location have served, unless one has

@@ -1,8 +1,8 @@
 //! Simple tokens: random letters that identify a login.
 //!
 //! Every member receives the hash of each token through the log, and measures by itself how long
-//! the token has been unused. As in etcd, a member loses its tokens when it restarts, and its clients
-//! must log in again.
+//! the token has been unused. As in etcd, a member loses its tokens when it restarts, and its
+//! clients must log in again.
 //!
 //! TOKEN-1: once a cluster logs only hashes, no token that its log or its backup has is valid.
 

@@ -290,7 +290,8 @@ impl Inspector {
         let last_write = self.last_write_of(store);
         let lineage = Lineage::of(state_machine.membership().members().values());
         let corrupt_keys = self.base.unrepaired.keys(store);
-        let data_format = state_machine.format();
+        // A new cluster gets its format with its first command.
+        let data_format = if state_machine.is_new() { 0 } else { state_machine.format() };
         drop(state_machine);
         let applicants = self.contacts.lock().applicants(Instant::now());
         let memory = self.shortages().memory_use();

@@ -98,8 +98,8 @@ pub use quorate_driver::Work;
 pub use quorate_member::handshake::{cluster_id, member_id};
 pub use quorate_os::random;
 pub use reader::{
-    Linearized, PAGE_BYTES, Pace, Pages, Pinned, RangeEncoder, RangeLimits, RangeOutput, RangeSummary, Reader,
-    Scan, SnapshotSource, Waits,
+    Linearized, PAGE_BYTES, Pace, Pages, Pinned, RangeEncoder, RangeLimits, RangeOutput,
+    RangeSummary, Reader, Scan, SnapshotSource, Waits,
 };
 pub use shortage::Shortages;
 pub use slow::SlowRequests;

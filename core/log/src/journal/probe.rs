@@ -7,8 +7,8 @@
 //! PROBE-1: a probe changes no file of the journal, and takes no space from the reserve.
 
 use super::Journal;
-use crate::names::{PROBE_FILE};
 use crate::disk::{Disk, DiskError, DiskErrorKind};
+use crate::names::PROBE_FILE;
 use crate::segment::BLOCK_BYTES;
 
 impl<D: Disk> Journal<D> {

@@ -13,11 +13,11 @@ use crate::codec::{Read, Tagged as _, Wire, Write};
 use crate::{ClusterTime, KeyEnd, KeyRange, MemberChange, Requester, UnixMs, auth, wire};
 
 use super::check::MAX_DEPTH;
-use crate::format::{FIRST_FORMAT, FORMAT, TOKEN_HASH_FORMAT};
 use super::{
     Blob, Command, Compare, DeleteRange, Op, Operand, Operation, Put, Range, Relation, RequestId,
     RequestLimits, Sort, SortTarget, Txn, UndoMark, UndoTarget,
 };
+use crate::format::{FIRST_FORMAT, FORMAT, TOKEN_HASH_FORMAT};
 
 /// The format of [`MemberChange::Branch`], and of operations that omit the compared key.
 const BRANCH_FORMAT: u8 = 6;

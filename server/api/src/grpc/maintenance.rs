@@ -140,7 +140,8 @@ impl MaintenanceApi<'_> {
             (Ok(AlarmAction::Get), _) => {
                 let linearized = self.api.linearize().await?;
                 let raised = |store: &Store| store.alarms().keys().copied().collect();
-                let mut raised: Vec<Alarm> = linearized.view(raised).await.map_err(status::unavailable)?;
+                let mut raised: Vec<Alarm> =
+                    linearized.view(raised).await.map_err(status::unavailable)?;
                 raised.retain(|alarm| kind.is_none_or(|kind| alarm.kind == kind));
                 raised.iter().map(convert::alarm).collect()
             }

@@ -7,7 +7,7 @@ use quorate_proto::convert::mirror as convert;
 use quorate_proto::method::MirrorMethod;
 use quorate_proto::mirrorpb::StatusRequest;
 use quorate_store::mirror::{Batch, Change};
-use quorate_store::{Operation, Revision};
+use quorate_store::{Operation, Revision, Store};
 use tokio::time::timeout;
 use tonic::Status;
 
@@ -42,7 +42,9 @@ impl MirrorApi<'_> {
             MirrorMethod::SetUsers => Ok(convert::users(decode(message)?)),
             MirrorMethod::Status => {
                 let StatusRequest { with_leases } = decode(message)?;
-                return self.mirror_status(with_leases).await;
+                let linearized = self.api.linearize().await?;
+                let status = linearized.view(|store| self.mirror_status(store, with_leases));
+                return status.await.map_err(status::unavailable);
             }
         };
         let change = change.and_then(|change| change.check().map(|()| change));
@@ -53,7 +55,7 @@ impl MirrorApi<'_> {
         }
         // A size of 0 bypasses `--max-request-bytes`: the policy sets this service's limit.
         self.api.propose(&requester, 0, Operation::Mirror(change)).await?;
-        Ok(self.mirror_status(false).await)
+        Ok(self.api.view(|store| self.mirror_status(store, false)).await)
     }
 
     /// Several batches may be in flight, and arrive in any order. The store refuses one that still
@@ -66,10 +68,7 @@ impl MirrorApi<'_> {
         self.api.resources.mirror_proposed.send_replace(batch.revision);
     }
 
-    async fn mirror_status(&self, with_leases: bool) -> Result<Bytes, Status> {
-        let linearized = self.api.linearize().await?;
-        let header = self.api.header(Revision::ZERO);
-        let status = linearized.view(|store| convert::status(store, header, with_leases));
-        Ok(framed(&status.await.map_err(status::unavailable)?))
+    fn mirror_status(&self, store: &Store, with_leases: bool) -> Bytes {
+        framed(&convert::status(store, self.api.header(Revision::ZERO), with_leases))
     }
 }

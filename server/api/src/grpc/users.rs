@@ -168,7 +168,10 @@ impl AuthApi<'_> {
             AuthMethod::UserList => store.auth().users().keys().cloned().collect(),
             _ => store.auth().roles().keys().cloned().collect(),
         });
-        Ok(framed(&AuthUserListResponse { header, users: names.await.map_err(status::unavailable)? }))
+        Ok(framed(&AuthUserListResponse {
+            header,
+            users: names.await.map_err(status::unavailable)?,
+        }))
     }
 
     async fn user(&self, caller: &Caller, request: AuthUserGetRequest) -> Result<Bytes, Status> {

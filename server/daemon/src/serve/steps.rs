@@ -320,7 +320,10 @@ fn force_advice(refusal: Option<&Refusal>) -> &'static str {
 /// must arrive within `timeout`, because a long log takes long to list.
 ///
 /// Fails for a backup in an older format, which this server could neither restore nor continue.
-async fn has_writes(location: Location, timeout: Duration) -> Result<Result<bool, String>, BackupError> {
+async fn has_writes(
+    location: Location,
+    timeout: Duration,
+) -> Result<Result<bool, String>, BackupError> {
     let probed = location.clone();
     let probe = blocking(move || probed.open()?.0.execute(Request::ListFolders(String::new())));
     let result = match tokio::time::timeout(timeout, probe).await {

@@ -17,8 +17,8 @@ use quorate_member::join::AGREEMENT_FILE;
 use rustix::io::Errno;
 
 use super::{
-    ETCD_MARKER, IDENTITY, MOVED, UNFINISHED, exists, file_kind, is_data_file, is_member_file, list_moved,
-    put_in_place, sync,
+    ETCD_MARKER, IDENTITY, MOVED, UNFINISHED, exists, file_kind, is_data_file, is_member_file,
+    list_moved, put_in_place, sync,
 };
 use crate::disk::FsDisk;
 

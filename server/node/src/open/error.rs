@@ -107,7 +107,8 @@ impl OpenError {
             }
             Obstacle::MovedAside
             | Obstacle::PeerHasData { conflict: None, .. }
-            | Obstacle::BackupHasData | Obstacle::BackupUnreadable(_) => {
+            | Obstacle::BackupHasData
+            | Obstacle::BackupUnreadable(_) => {
                 advice += &format!(
                     ". To create an empty cluster anyway, run `quorate util move-aside \
                      --new-cluster --data-dir={}`, which allows that once",

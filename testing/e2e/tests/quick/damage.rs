@@ -110,7 +110,7 @@ fn an_export_of_a_damaged_log_saves_what_it_can_and_fails() -> Result<()> {
     let damaged = copy(&member, |segment| flip(segment, at, 0))?;
     let paths = [damaged.data_dir(), damaged.path("exported")];
     let text = run(program("quorate").args(["util", "export"]).args(paths)).failure();
-    ensure!(text.contains("may be missing later writes"), "{text}");
+    ensure!(text.contains("may be missing writes"), "{text}");
     ensure!(damaged.path("exported").exists());
     names(&text, None)
 }

@@ -187,7 +187,11 @@ mod tests {
             name: format!("m{id}"),
             is_leader: id == 1,
             is_reachable: true,
-            status: Some(MemberStatus { version: version.to_string(), max_data_format: FORMAT.into(), ..Default::default() }),
+            status: Some(MemberStatus {
+                version: version.to_string(),
+                max_data_format: FORMAT.into(),
+                ..Default::default()
+            }),
             ..Member::default()
         };
         let tolerated_failures = (versions.len() as u32 - 1) / 2;

@@ -5,8 +5,8 @@
 //!
 //! SYSCALLS-1: no response is wrong, whichever call fails.
 //! SYSCALLS-2: the workload succeeds, or the member reports the system's error.
-//! SYSCALLS-3: once the call works again, the member recovers, with all acknowledged writes. It needs
-//!     a restart only if it has exited, or says so.
+//! SYSCALLS-3: once the call works again, the member recovers, with all acknowledged writes. It
+//!     needs a restart only if it has exited, or says so.
 //!
 //! `QUORATE_CALLS=fdatasync,mincore` selects some of the calls.
 

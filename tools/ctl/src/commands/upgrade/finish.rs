@@ -45,7 +45,7 @@ pub(super) async fn run(context: &Context, cluster: &MembersResponse) -> Result<
 /// Whether the members could use a newer data format than they do.
 pub(super) fn is_pending(cluster: &MembersResponse) -> bool {
     let mut statuses = cluster.members.iter().filter_map(|member| member.status.as_ref());
-    statuses.all(|status| status.data_format < status.max_data_format)
+    statuses.all(|status| (1..status.max_data_format).contains(&status.data_format))
 }
 
 fn obstacle(member: &Member) -> Option<String> {
