@@ -37,6 +37,10 @@ impl FsDisk {
     }
 
     /// Opens a file in order to map it.
+    pub(crate) fn len(&self, name: &str) -> io::Result<u64> {
+        Ok(std::fs::metadata(self.path(name))?.len())
+    }
+
     pub(crate) fn open_file(&self, name: &str, _: OFlags) -> io::Result<File> {
         if !self.can_map {
             return Err(io::ErrorKind::Unsupported.into());

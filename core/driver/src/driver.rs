@@ -585,7 +585,8 @@ impl Driver {
                     std::mem::forget(walk.clone());
                 }
                 let (response, position) = channel();
-                host.log(LogRequest::Install { index: walk.index(), hard, response });
+                let format = state.format();
+                host.log(LogRequest::Install { index: walk.index(), format, hard, response });
                 incoming.handle = JobHandle::default();
                 let job = Kind::SaveState(SaveJob::new(settings, walk, position), state);
                 host.spawn(BackgroundJob::new(&incoming.handle, job));

@@ -353,9 +353,11 @@ fn is_renewal_at_full_quota(
         NoSpace::Disk | NoSpace::Memory | NoSpace::TooLarge => false,
         // An alarm does not name its cause, which may be another member's disk (ADMISSION-1).
         NoSpace::Alarm => {
+            let quota_bytes = host.limits().quota_bytes.unwrap_or(0);
+            let write_bytes = MAX_WRITE_BYTES.min(quota_bytes / 2);
             !host.is_low_on_space()
                 && !host.is_memory_full()
-                && !host.limits().has_space(store, MAX_WRITE_BYTES)
+                && !host.limits().has_space(store, write_bytes)
         }
     };
     is_quota && store.is_ttl_renewal(operation)

@@ -78,6 +78,8 @@ pub enum LogRequest {
     Install {
         /// The last entry of the state.
         index: u64,
+        /// The data format of the state.
+        format: u8,
         /// Raft's hard state.
         hard: HardState,
         /// The response.
@@ -329,7 +331,8 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
                 let recent_bytes = for_backup.max(for_peers);
                 let _ = response.send(self.journal.position_for(applied, recent_bytes));
             }
-            LogRequest::Install { index, hard, response } => {
+            LogRequest::Install { index, format, hard, response } => {
+                self.upgrade_directory_for([format].into_iter())?;
                 if planted!(InstallKeepsLog) {
                     let _ = response.send(self.journal.position_for(index, 0));
                     return Ok(());
@@ -369,7 +372,9 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
         let hard = persist.hard;
         let entries = &persist.entries;
         let bytes = entries.iter().map(|entry| entry.data.len()).sum();
-        self.upgrade_directory_for(entries)?;
+        self.upgrade_directory_for(
+            entries.iter().filter_map(|entry| Command::format_of(&entry.data)),
+        )?;
         self.await_room(entries.len(), bytes);
         let mut commit = persist.commit;
         if planted!(OmitsCommitIndex) {
@@ -380,16 +385,19 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
         Ok(Persisted { ready, at })
     }
 
-    /// Closes the directory to older builds before it has an entry that they cannot apply
+    /// Closes the directory to older builds before it has an entry or a state that they cannot read
     /// (LOGWRITER-2).
-    fn upgrade_directory_for(&mut self, entries: &[Entry]) -> Result<(), LogError> {
+    fn upgrade_directory_for(
+        &mut self,
+        mut formats: impl Iterator<Item = u8>,
+    ) -> Result<(), LogError> {
         if planted!(OldBuildOpensNewFormat) {
             return Ok(());
         }
         if self.is_upgraded {
             return Ok(());
         }
-        if entries.iter().any(|entry| Command::format_of(&entry.data) > Some(FIRST_FORMAT)) {
+        if formats.any(|format| format > FIRST_FORMAT) {
             // The write may use the reserve, as the jobs do.
             self.await_prepared();
             Identity::upgrade_version(self.journal.disk())?;

@@ -622,7 +622,6 @@ impl Member {
             "MEMBER-2: no task uses the state that is replaced"
         );
         let settings = Settings {
-            max_format: quorate_store::command::FORMAT,
             now,
             // There is a leader already.
             early_election: false,

@@ -8,9 +8,20 @@ use crate::backlog::Backlog;
 use crate::error::BackupError;
 use crate::expiry::Expiry;
 use crate::job::BackupJob;
-use crate::location_use::LocationUse;
 use crate::object::{Request, StoreResult};
 use crate::point::Point;
+
+/// What a member has recorded about its backup location.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub enum LocationUse {
+    /// It has used no location.
+    #[default]
+    None,
+    /// It has used only other locations. During a rolling restart, its leader still does.
+    Other,
+    /// Its cluster has used this location, for this timeline if that is known.
+    Used(Option<TimelineId>),
+}
 
 /// What the driver must do next. Each variant names the [`Input`] that follows it.
 #[derive(Debug)]

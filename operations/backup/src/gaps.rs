@@ -9,7 +9,8 @@
 //! forbids overwrites, and every later leader finds it.
 //!
 //! BACKUP-20: a leader reports a gap within the retention period until it is acknowledged,
-//!     whichever leader has caused it. It does not confirm its backup before it has searched the whole log.
+//!     whichever leader has caused it. It does not confirm its backup before it has searched
+//!     the whole log.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -195,9 +196,8 @@ impl Repository {
     /// As [`Self::catalog`].
     pub fn find_missing_entry(&self) -> Result<Option<u64>, BackupError> {
         let catalog = self.catalog()?;
-        let (Some(oldest), Some(newest)) = (catalog.copies.first(), catalog.copies.last()) else {
-            return Ok(None);
-        };
+        let Some(oldest) = catalog.copies.first() else { return Ok(None) };
+        let newest = catalog.copies.last().unwrap_or(oldest);
         let mut missing = missing_entries(oldest.point.index, &catalog.log);
         missing.retain(|entries| *entries.start() <= newest.point.index);
         Ok(missing.last().map(|entries| *entries.end()))
@@ -220,8 +220,12 @@ impl Repository {
             missing_index: missing.last().map(|entries| *entries.end()),
             loss: None,
         };
-        let acknowledged = GapId::listed(self.0.execute(Request::list_page(ACKNOWLEDGED, 0))?);
+        let acknowledged = self.acknowledgements()?;
         Ok(GapTracker { coverage, acknowledged, ..GapTracker::default() }.gap(wall, retention))
+    }
+
+    pub(crate) fn acknowledgements(&self) -> Result<Vec<GapId>, BackupError> {
+        Ok(GapId::listed(self.0.execute(Request::list_page(ACKNOWLEDGED, 0))?))
     }
 
     /// Records that the operator accepts a gap, and all earlier ones.

@@ -8,20 +8,8 @@
 
 use quorate_store::TimelineId;
 
-use crate::effect::MemberView;
+use crate::effect::{LocationUse, MemberView};
 use crate::timelines::Timelines;
-
-/// What a member has recorded about its backup location.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub enum LocationUse {
-    /// It has used no location.
-    #[default]
-    None,
-    /// It has used only other locations. During a rolling restart, its leader still does.
-    Other,
-    /// Its cluster has used this location, for this timeline if that is known.
-    Used(Option<TimelineId>),
-}
 
 impl LocationUse {
     /// What a member should record. `seen` is the timeline whose objects it has last found.

@@ -13,9 +13,8 @@ use std::time::Duration;
 use quorate_planted::planted;
 
 use crate::config::{MISSED_HEARTBEATS, WriterConfig};
-use crate::effect::{Effect, MemberView};
+use crate::effect::{Effect, LocationUse, MemberView};
 use crate::error::BackupError;
-use crate::location_use::LocationUse;
 use crate::object::{Exchange, Request, Response, StoreResult};
 use crate::prefix::add_prefix;
 use crate::record::Record;

@@ -55,6 +55,9 @@ pub fn verify<D: Disk>(
     // Objects may have expired in the meantime.
     let oldest = repository.copies()?.first().map(|copy| copy.point);
     errors.retain(|(point, _)| oldest.is_none_or(|oldest| oldest.index <= point.index));
+    // The operator has accepted the loss of the objects before this index (BACKUP-20).
+    let accepted_index = repository.acknowledgements()?.iter().map(|gap| gap.first_index).max();
+    errors.retain(|(point, _)| Some(point.index) >= accepted_index);
     let mut problems: Vec<_> = errors.iter().map(|(_, error)| error.to_string()).collect();
     let intact_from = errors.iter().map(|(point, _)| point.index + 1).max();
     let revision = revision.unwrap_or_else(|error| {

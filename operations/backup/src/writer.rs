@@ -33,10 +33,9 @@ use std::time::Duration;
 use quorate_store::ClusterTime;
 
 use crate::config::WriterConfig;
-use crate::effect::{Effect, Input, MemberRole, MemberView};
+use crate::effect::{Effect, Input, LocationUse, MemberRole, MemberView};
 use crate::error::BackupError;
 use crate::gaps::GapTracker;
-use crate::location_use::LocationUse;
 use crate::object::{Exchange, Response, StoreResult};
 use crate::prefix::{add_prefix, strip_prefix};
 use crate::schedule::{JobKind, Schedule};

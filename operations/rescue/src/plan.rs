@@ -480,7 +480,9 @@ impl Planner<'_> {
         let locks = Locks::of(store);
         let point = survey.restored_point.as_ref();
         let is_latest_point = point.map_or(options.is_latest_point, |point| point.is_latest);
-        let mut knows_latest = options.restore.is_none() || is_latest_point;
+        // A snapshot has no members, and may be of any age.
+        let is_rescue_of_members = options.restore.is_none() && !kept.voters().is_empty();
+        let mut knows_latest = is_rescue_of_members || is_latest_point;
         for other in self.timelines.iter().filter(|other| relatives.has_timeline(other)) {
             let Some(rebuilt) = &other.rebuilt else { continue };
             if std::ptr::eq(rebuilt, kept) {

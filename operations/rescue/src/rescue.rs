@@ -308,7 +308,10 @@ impl Outcome {
                 format!("{changed}. To carry out this plan, run:\n  {command}")
             }
         };
-        format!("{plan}\n{next}")
+        // The guides pipe the last line into a shell, and a refusal can quote the names of keys.
+        let is_refused = self.cluster.is_none() && !self.is_ok() && options.mode == Mode::Rescue;
+        let last_line = if is_refused { "\nThere is no command to run." } else { "" };
+        format!("{plan}\n{next}{last_line}")
     }
 
     /// The options that carry out the plan.

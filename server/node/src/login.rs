@@ -155,16 +155,24 @@ impl Logins {
             NewToken::Signed(token) => return Ok(token),
             NewToken::Simple(token) => token,
         };
-        // Replicate the login, so that the client can use its token on every member.
-        let login = Login { user: name, token: token.clone(), revision };
-        let change = if self.reader.format().await >= TOKEN_HASH_FORMAT {
-            Change::HashedLogin(quorate_auth::hashed(&login))
-        } else {
-            Change::Login(login)
-        };
-        let done = self.proposer.propose(&Requester::Member, Operation::Auth(change)).await;
+        let login = Login { user: name, token, revision };
+        if self.reader.format().await < TOKEN_HASH_FORMAT {
+            self.replicate(Change::Login(login.clone())).await?;
+            if self.reader.format().await < TOKEN_HASH_FORMAT {
+                return Ok(login.token);
+            }
+            // The upgrade was finished meanwhile, which has ended that login (TOKEN-1).
+            return Box::pin(self.log_in(&login.user, password)).await;
+        }
+        self.replicate(Change::HashedLogin(quorate_auth::hashed(&login))).await?;
+        Ok(login.token)
+    }
+
+    /// Logs a login, so that the client can use its token on every member.
+    async fn replicate(&self, login: Change) -> Result<(), LoginError> {
+        let done = self.proposer.propose(&Requester::Member, Operation::Auth(login)).await;
         match done.map_err(LoginError::Unavailable)?.result {
-            Ok(_) => Ok(token),
+            Ok(_) => Ok(()),
             Err(quorate_store::Refusal::Auth(refusal)) => Err(LoginError::Refused(refusal)),
             Err(other) => unreachable!("a login is refused by {other:?}"),
         }

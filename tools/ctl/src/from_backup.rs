@@ -94,16 +94,23 @@ impl BackupLocation {
 }
 
 /// Opens a backup, and runs `work` on it. Uses a thread, because the backup has its own runtime.
-/// `moments` are all that the user has given: the backup must reach them.
+/// The backup must reach both ends of `period`. A single moment is its second one.
 pub(crate) async fn read<T: Send + 'static>(
     location: BackupLocation,
-    moments: [Option<inspect::Moment>; 2],
+    period: [Option<inspect::Moment>; 2],
     work: impl FnOnce(&Backup) -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, Failure> {
     let done = tokio::task::spawn_blocking(move || {
         let mut backup = Backup::open(&location).map_err(failed)?;
-        for moment in moments.into_iter().filter_map(Moment::from_wire) {
-            backup.reach(moment).map_err(|error| backup.explain(error))?;
+        let [since, until] = period.map(Moment::from_wire);
+        if let Some(until) = until {
+            backup.reach(until).map_err(|error| backup.explain(error))?;
+        }
+        if let Some(Err(error)) = since.map(|since| backup.reach(since)) {
+            let mut failure = backup.explain(error);
+            failure.text +=
+                "\nThat is the start of the search: pass an earlier --since, such as 7d";
+            return Err(failure);
         }
         work(&backup)
     });

@@ -47,7 +47,8 @@ pub(crate) async fn check_undeleted(
             Err(error) if error.reason == Some(Reason::Compacted) => {
                 return Err(Stop::Fail(format!(
                     "etcd has compacted revision {revision}, so later deletions under the prefix \
-                     cannot be ruled out"
+                     cannot be ruled out. If an earlier --cut-over has completed, it has checked them: \
+                     switch the clients, and run --confirm-switch. Otherwise, repeat the command"
                 )));
             }
             response => response?,

@@ -225,7 +225,9 @@ fn latest_locks(
     restored: &Restored,
 ) -> Option<Locks> {
     let at = RecoveryTarget::Latest;
-    let (latest, catalog) = source.select(timelines, None, at).ok()?;
+    // Unlike `Latest`, this skips a timeline that another machine of this restore has announced.
+    let (latest, catalog) =
+        source.select(timelines, None, RecoveryTarget::Revision(u64::MAX)).ok()?;
     if latest == timeline && restored.end.is_some() {
         return Some(Locks::of(restored.state_machine.store()));
     }

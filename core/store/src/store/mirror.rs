@@ -72,7 +72,7 @@ impl Store {
             Operation::LeaseEnds { .. }
             | Operation::Alarm { .. }
             | Operation::Tick
- | Operation::UpgradeFormat
+            | Operation::UpgradeFormat
             | Operation::Member { .. }
             | Operation::Auth(_)
             | Operation::Mirror(_) => false,

@@ -15,6 +15,9 @@ use super::{Event, FileOrDir, Op, Request, View};
 use crate::auth::{Refusal, Rights};
 use crate::{Change, KeyKind, Operation, Requester, Store, path};
 
+/// The most keys that a guest deletes at once: the check visits them in one step. A rule of
+/// [`crate::command::GUEST_FORMAT`].
+const MAX_KEYS_BELOW: usize = 10_000;
 /// etcd reserves this directory. Its discovery tokens are directories with a TTL.
 const ETCD_PREFIX: &[u8] = b"/_etcd/";
 
@@ -100,7 +103,9 @@ impl Store {
             if !matches!(request.op, Op::Delete { .. }) && !path.starts_with(ETCD_PREFIX) {
                 return false;
             }
-            if !view.keys_below(path).all(|(_, version)| version.is_from_v2()) {
+            let mut keys = view.keys_below(path);
+            let is_v2 = keys.by_ref().take(MAX_KEYS_BELOW).all(|(_, version)| version.is_from_v2());
+            if !is_v2 || keys.next().is_some() {
                 return false;
             }
         }

@@ -14,11 +14,13 @@ fn can_combine((_, change): &Case) -> bool {
     let mut site = Site::healthy();
     change(&mut site);
     let MembersResponse { members, health, .. } = &site.report;
-    members.len() == 3 && members.iter().all(|member| member.status.is_some()) && health.is_some()
+    let mut statuses = members.iter().map(|member| member.status.as_ref());
+    let is_complete = statuses.all(|status| status.is_some_and(|status| status.backup.is_some()));
+    members.len() == 3 && is_complete && health.is_some()
 }
 
 #[test]
-fn skipping_a_check_hides_no_error_of_another_check() {
+fn diagnosis_5_skipping_a_check_hides_no_error_of_another_check() {
     let mut cases = [MEMBERS, RESOURCES, SETTINGS, BACKUPS].concat();
     cases.retain(can_combine);
     for (name, fault) in &cases {

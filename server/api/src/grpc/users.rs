@@ -15,8 +15,8 @@ use quorate_proto::etcdserverpb::{
     AuthUserRevokeRoleRequest, AuthenticateRequest, AuthenticateResponse,
 };
 use quorate_proto::method::AuthMethod;
-use quorate_store::auth::{Change, ROOT, Refusal};
-use quorate_store::{KeyRange, Operation, Requester};
+use quorate_store::auth::{Change, GUEST, ROOT, Refusal};
+use quorate_store::{KeyRange, Operation, Requester, Store};
 use tonic::Status;
 
 use super::unary::{decode, framed};
@@ -30,6 +30,11 @@ use quorate_node::{Linearized, LoginError, Node};
 pub(crate) async fn reserve_for_copies(node: &Node, factor: u64) -> Result<(), memory::Refusal> {
     let auth_bytes = node.reader().view(|store| store.auth().bytes()).await;
     memory::reserve((factor * auth_bytes).min(memory::share_bytes() / 2)).await
+}
+
+fn admits_guests(store: &Store) -> bool {
+    let auth = store.auth();
+    auth.has_guests() && auth.roles().get(GUEST).is_some_and(|role| !role.is_empty())
 }
 
 /// The handlers of the Auth service.
@@ -87,9 +92,7 @@ impl AuthApi<'_> {
         let requester = self.api.requester(caller).await?;
         let operation = Operation::Auth(change);
         let (header, _) = self.api.propose(&requester, bytes, operation).await?;
-        if method == AuthMethod::AuthEnable
-            && self.api.view(|store| store.auth().has_guests()).await
-        {
+        if method == AuthMethod::AuthEnable && self.api.view(admits_guests).await {
             return Err(Status::failed_precondition(
                 "v2 clients without a login still have the guest role, because the cluster uses its \
                  old data format: run `quoratectl upgrade finish`, and repeat this command. Or end \

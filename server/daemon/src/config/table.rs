@@ -255,8 +255,9 @@ pub const GROUPS: [(&str, &[Flag]); 12] = [
              revisions (revision)."),
         flag("auto-compaction-retention", Text, "",
             "How much history to keep: hours, a duration, or a number of revisions. 0 keeps all \
-             of it, also if that fills the quota, unless you set --quota-compaction=true. Default: 1h, but older history stays while it fits into a 32nd of \
-             the quota and a 16th of --history-memory-bytes, or has at most 1000 revisions."),
+             of it, also if that fills the quota, unless you set --quota-compaction=true. \
+             Default: 1h, but older history stays while it fits into a 32nd of the quota and a \
+             16th of --history-memory-bytes, or has at most 1000 revisions."),
         flag("import-drop-history", Bool, "false",
             "Import etcd's data directory in place even if that drops history, because etcd has v2 \
              keys or its history exceeds the memory limit."),

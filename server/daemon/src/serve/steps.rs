@@ -319,13 +319,15 @@ fn force_advice(refusal: Option<&Refusal>) -> &'static str {
 /// Whether a location has clients' writes, or why it cannot be read. Only its first response
 /// must arrive within `timeout`, because a long log takes long to list.
 ///
-/// Fails for a backup in an older format, which this server could neither restore nor continue.
+/// A missing directory has none: the first leader creates it. Fails for a backup in an older
+/// format, which this server could neither restore nor continue.
 async fn has_writes(
     location: Location,
     timeout: Duration,
 ) -> Result<Result<bool, String>, BackupError> {
     let probed = location.clone();
-    let probe = blocking(move || probed.open()?.0.execute(Request::ListFolders(String::new())));
+    let probe =
+        blocking(move || probed.open_for_member()?.0.execute(Request::ListFolders(String::new())));
     let result = match tokio::time::timeout(timeout, probe).await {
         Ok(Ok(_)) => blocking(move || Ok(location.open()?.timelines()?.has_writes())).await,
         Ok(Err(error)) => Err(error),
@@ -335,6 +337,7 @@ async fn has_writes(
         Ok(has_writes) => Ok(Ok(has_writes)),
         Err(error @ BackupError::Older(_)) => Err(error),
         Err(BackupError::Newer(_)) => Ok(Ok(true)),
+        Err(BackupError::NoDirectory(_)) => Ok(Ok(false)),
         Err(error) => Ok(Err(error.to_string())),
     }
 }

@@ -50,6 +50,16 @@ fn a_restore_asks_only_if_it_goes_back_past_a_change_of_a_lock() {
 }
 
 #[test]
+fn the_last_line_of_a_refused_plan_has_no_name_of_a_key() {
+    let (member, location) = start_with_lock();
+    member.put_leased("$(reboot)", 2, 600);
+    wait_for_backup(location.path(), 3);
+    let refusal = plan(&member, &["--at=2"]).failure();
+    assert!(refusal.contains("$(reboot)"), "{refusal}");
+    assert_eq!(refusal.lines().last(), Some("There is no command to run."));
+}
+
+#[test]
 fn keys_in_a_v2_directory_with_a_ttl_count_as_leased() {
     let location = TempDir::new().expect("a directory");
     let member = single(&server(), &[&format!("--backup-to={}", location.path().display())]);

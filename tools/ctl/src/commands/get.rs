@@ -88,7 +88,7 @@ impl Get {
         };
         if let Some(location) = self.backup.location() {
             let read = move |backup: &Backup| read_backup(backup, request, self.rev);
-            return show(&from_backup::read(location, [Some(self.rev), None], read).await?);
+            return show(&from_backup::read(location, [None, Some(self.rev)], read).await?);
         }
         if self.rev.time > 0 {
             let past = range_at(context, request.clone(), self.rev).await?;

@@ -178,8 +178,8 @@ impl Recover {
 
     async fn find(&self, context: &Context, search: Search) -> Result<Findings, Failure> {
         if let Some(location) = self.backup.location() {
-            let moments = [self.at, self.since];
-            return from_backup::read(location, moments, |backup| search.in_backup(backup)).await;
+            let period = [self.since, self.at];
+            return from_backup::read(location, period, |backup| search.in_backup(backup)).await;
         }
         search.in_cluster(&context.for_backup_search().await?).await
     }

@@ -249,7 +249,7 @@ fn restore_and_import_announce_a_single_member_cluster() {
             let parent = tempfile::tempdir().expect("a directory");
             let text = run(quorate()
                 .args(command)
-                .args([snapshot, flag, "--data-dir"])
+                .args([snapshot, flag, "--with-leased-keys", "--bump-revision=1000", "--data-dir"])
                 .arg(parent.path().join("data")))
             .success();
             let warning = "single-member cluster. Do not repeat";

@@ -44,7 +44,8 @@ const INFALLIBLE: [&str; 13] = [
 ];
 
 #[test]
-fn a_leader_that_serves_and_backs_up_survives_or_reports_each_failed_call() -> Result<()> {
+fn syscalls_1_a_leader_that_serves_and_backs_up_survives_or_reports_each_failed_call() -> Result<()>
+{
     sweep(Workload::Serve)
 }
 
