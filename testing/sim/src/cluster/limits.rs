@@ -135,12 +135,14 @@ impl Cluster {
         let store = member.state_machine.store();
         let is_disk_full = member.is_low_on_space();
         let has_alarm = store.is_raised(AlarmKind::NoSpace) && !store.is_raised(AlarmKind::Corrupt);
+        // ADMISSION-8 lets a renewal pass an alarm.
+        let is_blocked = is_disk_full || has_alarm && !store.is_ttl_renewal(&write.operation);
         let limits = QueueLimits::new(1, 1, 0);
         let empty =
             Queue { limits, peers: 0, requests: 0, bytes: 0, bytes_in_line: 0, is_behind: false };
         match write.advance(self.node(id), empty, now_ms) {
             Progress::Admitted => {
-                assert!(!is_disk_full && !has_alarm, "ADMISSION-1: member {id} admits a write");
+                assert!(!is_blocked, "ADMISSION-1: member {id} admits a write");
                 self.propose(id, &write.operation);
             }
             Progress::Refused(Rejection::Store(Refusal::NoSpace)) if is_disk_full => {

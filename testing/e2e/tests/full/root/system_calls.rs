@@ -43,8 +43,9 @@ const INFALLIBLE: [&str; 13] = [
     "sched_yield",
 ];
 
+/// Each of these tests checks SYSCALLS-1, SYSCALLS-2 and SYSCALLS-3.
 #[test]
-fn syscalls_1_a_leader_that_serves_and_backs_up_survives_or_reports_each_failed_call() -> Result<()>
+fn a_leader_that_serves_and_backs_up_survives_or_reports_each_failed_call() -> Result<()>
 {
     sweep(Workload::Serve)
 }
