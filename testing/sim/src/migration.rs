@@ -164,9 +164,7 @@ impl Operator {
         let world = &mut network.world;
         world.log(format_args!("{action:?} ends: {result:?}"));
         let mut needs_empty_cluster = world.is_abandoned;
-        // The operator gives up a cluster that `--abort` could not check.
-        let is_lost = |error: &String| error.contains("To discard the copy");
-        self.arguments.force = result.is_some_and(|result| result.as_ref().is_err_and(is_lost));
+        self.arguments.force = matches!(result, Some(Err(error)) if advises_force(error));
         match (action, result) {
             (_, None) => world.tally.add(Fault::Crash, 1),
             (Action::CutOver, Some(Err(error))) => {
@@ -233,10 +231,17 @@ impl Operator {
         if can_succeed {
             self.clients.move_all(Side::Source);
             assert!(
-                self.execute(Action::CutOver) || self.succeeds_after_v2_ttls(),
+                self.execute(Action::CutOver)
+                    || self.succeeds_after_forced_abort()
+                    || self.succeeds_after_v2_ttls(),
                 "a cut-over without faults fails"
             );
         }
+    }
+
+    /// etcd may still be read-only because of a cut-over to a cluster that has been replaced.
+    fn succeeds_after_forced_abort(&mut self) -> bool {
+        self.arguments.force && self.execute(Action::Abort) && self.execute(Action::CutOver)
     }
 
     /// A late `End` extends the TTLs of v2 keys by its delay. Until such a key has expired in the
@@ -252,4 +257,10 @@ impl Operator {
         self.run_until(end);
         self.execute(Action::CutOver)
     }
+}
+
+/// Whether the operator responds to `error` with `--abort --force`: a command could not check the
+/// new cluster, or the cluster that etcd was stopped for is gone.
+fn advises_force(error: &str) -> bool {
+    error.contains("To discard the copy") || error.contains("the new cluster has no record of")
 }
