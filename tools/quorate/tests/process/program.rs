@@ -249,8 +249,9 @@ fn restore_and_import_announce_a_single_member_cluster() {
             let parent = tempfile::tempdir().expect("a directory");
             let text = run(quorate()
                 .args(command)
+                .arg(snapshot)
                 .args((command[0] == "restore").then_some("--bump-revision=1000"))
-                .args([snapshot, flag, "--with-leased-keys", "--data-dir"])
+                .args([flag, "--with-leased-keys", "--data-dir"])
                 .arg(parent.path().join("data")))
             .success();
             let warning = "single-member cluster. Do not repeat";

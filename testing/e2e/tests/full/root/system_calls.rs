@@ -45,8 +45,7 @@ const INFALLIBLE: [&str; 13] = [
 
 /// Each of these tests checks SYSCALLS-1, SYSCALLS-2 and SYSCALLS-3.
 #[test]
-fn a_leader_that_serves_and_backs_up_survives_or_reports_each_failed_call() -> Result<()>
-{
+fn a_leader_that_serves_and_backs_up_survives_or_reports_each_failed_call() -> Result<()> {
     sweep(Workload::Serve)
 }
 
