@@ -55,6 +55,19 @@ fn every_leader_reports_a_gap_that_no_record_names_until_it_is_acknowledged() {
 }
 
 #[test]
+fn verification_accepts_a_corrupt_object_only_once_its_loss_is_acknowledged() {
+    let source = Source::filled();
+    let verified = || verify(&source.repository, &mut journal()).unwrap();
+    source.truncate(&source.catalog().log[1].name());
+    let first_index = verified().intact_from.unwrap();
+    source.repository.acknowledge(GapId { first_index, noticed_ms: 0 }).unwrap();
+    assert_eq!(verified().problems, [""; 0]);
+
+    source.truncate(&source.catalog().log[2].name());
+    assert_eq!(verified().problems.len(), 1, "a later corruption is reported again");
+}
+
+#[test]
 fn the_gap_of_an_outage_can_be_acknowledged_before_the_next_full_copy() {
     let mut source = Source::filled();
     source.write_up_to(40, 0);

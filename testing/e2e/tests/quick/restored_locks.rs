@@ -4,7 +4,7 @@ use quorate_testkit::{Member, Output, program, run, server, single};
 use serde_json::json;
 use tempfile::TempDir;
 
-use crate::join::wait_for_backup;
+use crate::join::{servers, wait_complete, wait_for_backup};
 
 /// A server whose lock `leader` belongs to lease 1 at revision 2, and its backup location.
 fn start_with_lock() -> (Member, TempDir) {
@@ -75,5 +75,41 @@ fn keys_in_a_v2_directory_with_a_ttl_count_as_leased() {
     for output in [plan(&member, &["--from", &snapshot]), run(&mut offline)] {
         let refusal = output.failure();
         assert!(refusal.contains("restored state: \"/lock/holder\""), "{refusal}");
+    }
+}
+
+#[test]
+fn a_rescue_from_a_snapshot_alone_asks_about_its_locks() {
+    let (mut member, _location) = start_with_lock();
+    let snapshot = member.path("snapshot.db").display().to_string();
+    member.ctl(&["snapshot", "save", &snapshot]).success();
+    member.stop();
+
+    let [mut server, _, _] = servers(&[]);
+    server.restart();
+    let mut rescue = program("quorate");
+    rescue.args(["rescue", "--from", &snapshot, "--data-dir"]).arg(server.data_dir());
+    server.wait_until("the question", || run(&mut rescue).text.contains("--without-leased-keys"));
+    run(&mut rescue).failure();
+}
+
+#[test]
+fn founders_restore_locks_only_as_the_operator_has_chosen() {
+    let (_member, location) = start_with_lock();
+    wait_for_backup(location.path(), 2);
+    let from = format!("--restore-from={}", location.path().display());
+    let flags = ["--cluster-size=1", &from, "--restore-at=2"];
+
+    let [mut undecided] = servers(&flags);
+    undecided.restart();
+    let refusal = undecided.process().wait().failure();
+    assert!(refusal.contains("set --restore-leased-keys"), "{refusal}");
+
+    for (choice, has_lock) in [("keep", true), ("omit", false)] {
+        let mut founders = servers::<1>(&flags);
+        founders[0].flags.push(format!("--restore-leased-keys={choice}"));
+        founders[0].restart();
+        wait_complete(&mut founders);
+        assert_eq!(founders[0].get("leader").is_some(), has_lock, "{choice}");
     }
 }
