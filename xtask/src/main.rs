@@ -20,6 +20,8 @@ mod sim;
 mod soak;
 mod tiers;
 
+use std::path::PathBuf;
+
 use anyhow::Result;
 use clap::Parser;
 use quorate_programs::{cargo, run};
@@ -79,6 +81,13 @@ enum Task {
     Book,
     /// Generate the table of the fields of Kubernetes' objects, from the version that tests use.
     KubernetesSchema,
+    /// Write a sample of stored data to testdata/stored, for a new format version. Needs root.
+    Sample {
+        /// The sample's name.
+        name: String,
+        /// The directory with `quorate` and `quoratectl` of the build that writes it.
+        programs: PathBuf,
+    },
     /// Start clean Debian systems in a network of their own, to try the packages.
     Systems {
         /// How many.
@@ -109,6 +118,9 @@ fn main() -> Result<()> {
         }
         Task::Book => book::build().map(|page| println!("{}", page.display())),
         Task::KubernetesSchema => kubernetes_schema::run(),
+        Task::Sample { name, programs } => {
+            run(cargo(&["run", "--bin=write-sample", &name]).arg(programs.canonicalize()?))
+        }
         Task::Systems { count } => {
             quorate_programs::needs::CONTAINERS.install()?;
             let mut systems = cargo(&["run", "--package=quorate-interop", &count.to_string()]);

@@ -52,6 +52,7 @@ pub mod recording;
 mod rest;
 pub mod sandbox;
 pub mod states;
+pub mod stored;
 pub mod sweep;
 mod wait;
 

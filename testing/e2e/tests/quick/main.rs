@@ -38,6 +38,7 @@ mod security;
 mod shutdown;
 mod small_site;
 mod startup;
+mod stored;
 mod times;
 mod undo;
 #[cfg(target_os = "linux")]

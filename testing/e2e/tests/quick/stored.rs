@@ -1,0 +1,89 @@
+//! What earlier builds have stored opens whole. The samples are in `testdata/stored`, and
+//! [`quorate_testkit::stored`] describes them.
+
+use std::fs;
+
+use crc_fast::{CrcAlgorithm, checksum};
+use quorate_programs::workspace::{root, walk};
+use quorate_testkit::stored::{
+    MISTAKE, ROOT_PASSWORD, Sample, UNDONE_KEY, archive, assert_same, read_members, read_state,
+    start_as_root,
+};
+use quorate_testkit::{Member, base64, int, program, run, server};
+use serde_json::json;
+
+/// The name and the CRC-64/NVME of each sample, oldest first. Never change a line: if a sample no
+/// longer opens, the data of users does not either.
+const SAMPLES: &[(&str, u64)] = &[("377386695", 0x04c0_fb0e_9ca9_c1ff)];
+
+#[test]
+fn no_sample_has_changed() {
+    let mut files = walk(&root().join("testdata/stored")).unwrap();
+    for (name, expected) in SAMPLES {
+        let actual = checksum(CrcAlgorithm::Crc64Nvme, &fs::read(archive(name)).unwrap());
+        assert!(actual == *expected, "the sample {name} has the checksum {actual:#018x}");
+        files.retain(|file| *file != archive(name));
+    }
+    assert!(files.is_empty(), "add these to SAMPLES: {files:?}");
+}
+
+#[test]
+fn directories_of_377386695_open() {
+    check_directories("377386695");
+}
+
+#[test]
+fn backups_of_377386695_are_restored() {
+    check_backups("377386695");
+}
+
+#[test]
+fn the_snapshot_of_377386695_is_restored() {
+    check_snapshot("377386695");
+}
+
+fn check_directories(name: &str) {
+    let sample = Sample::unpack(name);
+    let mut members = sample.members(&server());
+    start_as_root(&mut members);
+    for member in &members {
+        assert_same(&read_state(member), &sample.text("state.txt"), &member.name);
+        assert_same(&read_members(member), &sample.text("members.txt"), &member.name);
+    }
+    revert_undo(&members[0]);
+    for member in &members {
+        assert_eq!(member.get(UNDONE_KEY).as_deref(), Some(MISTAKE));
+    }
+}
+
+fn check_backups(name: &str) {
+    let sample = Sample::unpack(name);
+    check_restore(&sample, &["--from=backup"], "state.txt");
+    let encrypted = ["--from=encrypted-backup", "--backup-key-file=backup.key"];
+    check_restore(&sample, &encrypted, "encrypted-state.txt");
+}
+
+fn check_snapshot(name: &str) {
+    check_restore(&Sample::unpack(name), &["--from=snapshot.db"], "state.txt");
+}
+
+fn check_restore(sample: &Sample, source_flags: &[&str], state_file: &str) {
+    let mut members = Member::group::<1>();
+    let mut restore = program("quorate");
+    restore.arg("restore").args(members[0].identity_flags());
+    // By default, a restore compacts the history, and refuses leased keys that may have changed.
+    restore.args(["--bump-revision=0", "--with-leased-keys"]);
+    run(restore.args(source_flags).current_dir(sample.path(""))).success();
+    members[0].flags = vec!["--auto-compaction-retention=0".to_owned()];
+    start_as_root(&mut members);
+    let [member] = members;
+    assert_same(&read_state(&member), &sample.text(state_file), source_flags[0]);
+    revert_undo(&member);
+    assert_eq!(member.get(UNDONE_KEY).as_deref(), Some(MISTAKE));
+}
+
+fn revert_undo(member: &Member) {
+    let response = member.call("kv/range", json!({"key": base64(UNDONE_KEY)}));
+    let revision = format!("--revision={}", int(&response["kvs"][0]["mod_revision"]));
+    member.ctl(&["undo", &revision, "--yes", &format!("--user=root:{ROOT_PASSWORD}")]).success();
+}
