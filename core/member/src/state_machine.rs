@@ -43,7 +43,7 @@ pub struct StateMachine {
     state: ReplicatedState,
     /// Index and term of the last entry applied.
     applied: (u64, u64),
-    /// That of the last command applied; 0 in a new, imported or restored state.
+    /// That of the last command applied; 0 in a new, imported, restored or converted state.
     fingerprint: u64,
     /// The highest cluster time in an applied entry.
     time: ClusterTime,
@@ -256,7 +256,8 @@ impl StateMachine {
 
     /// Whether its cluster began without data, and it has applied no command.
     pub fn is_new(&self) -> bool {
-        self.fingerprint == 0 && self.applied.0 < RESTORED_INDEX
+        // A converted state may have any index, but has a later format than `genesis`.
+        self.fingerprint == 0 && self.applied.0 < RESTORED_INDEX && self.format <= FIRST_FORMAT
     }
 
     /// The state of a new cluster, as if a snapshot had been taken at index 1, term 1. All builds

@@ -21,7 +21,7 @@ pub use self::reply::{Outcome, RangeReply, Reply, TxnReply};
 use self::reply_size::ReplySize;
 use self::slices::Remainder;
 pub use self::slices::{Paused, Sliced};
-use crate::command::{Command, GUEST_FORMAT, Operation, Put};
+use crate::command::{CONVERTED_FORMAT, Command, GUEST_FORMAT, Operation, Put};
 use crate::store::{NewVersion, WriteBatch};
 use crate::{
     Action, Expiry, Key, KeyRange, KeyVersion, LeaseTime, LogPosition, Refusal, Row, Store,
@@ -63,6 +63,7 @@ impl Store {
         let totals = self.totals();
         // The batch has the next revision, but the store advances only if something is written.
         let mut batch = self.begin(command.wall, command.time, position);
+        batch.is_converted = command.format == CONVERTED_FORMAT;
         self.authors.note(batch.revision, &command.requester);
         // Permissions may have changed since the command was proposed.
         let mut permission = self.permit(&command.requester, &command.operation);

@@ -230,7 +230,11 @@ impl Auth {
 
     /// The contribution to [`crate::Store::digest`].
     pub(crate) fn digest(&self) -> u64 {
-        let head = (*self != Self::default()).then(|| digest_of(&self.head_row()));
+        self.digest_with_guests(self.has_guests)
+    }
+
+    pub(crate) fn digest_with_guests(&self, has_guests: bool) -> u64 {
+        let head = (*self != Self::default()).then(|| digest_of(&self.head_row(has_guests)));
         self.digest.wrapping_add(head.unwrap_or(0))
     }
 

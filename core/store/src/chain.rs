@@ -82,6 +82,13 @@ impl V2Event {
         })
     }
 
+    /// Sets `by_v2` for a version from a format that did not store it. Only v2 gives a key a
+    /// deadline. A `Set` needs no mark.
+    #[must_use]
+    pub fn converted(self, expiry: &Expiry) -> Self {
+        Self { by_v2: self.action != Action::Set && expiry.deadline().is_some(), ..self }
+    }
+
     /// Three bits for the action, then one each for `covered`, `refresh` and `by_v2`.
     #[inline]
     pub(crate) fn to_bits(self) -> u8 {

@@ -13,7 +13,9 @@ mod values;
 mod wire;
 mod writes;
 
-pub use crate::format::{FIRST_FORMAT, FORMAT, GUEST_FORMAT, RENEWAL_FORMAT, TOKEN_HASH_FORMAT};
+pub use crate::format::{
+    CONVERTED_FORMAT, FIRST_FORMAT, FORMAT, GUEST_FORMAT, RENEWAL_FORMAT, TOKEN_HASH_FORMAT,
+};
 pub use crate::request_id::RequestId;
 pub use blob::Blob;
 pub use check::RequestLimits;
@@ -31,7 +33,7 @@ use crate::{
 /// A command in the log.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Command {
-    /// The format whose rules apply to it, from 1 to [`FORMAT`].
+    /// The format whose rules apply to it, up to [`FORMAT`].
     pub format: u8,
     /// The request's id.
     pub id: RequestId,

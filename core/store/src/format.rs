@@ -14,6 +14,14 @@ pub const FORMAT: u8 = 7;
 /// The format of a cluster that has never had a later one. Every peer reads it.
 pub const FIRST_FORMAT: u8 = 6;
 
+/// The format of a command that was converted from the log of an earlier data format. No member
+/// proposes one.
+///
+/// Each member converts its own state, at its own position in the log. So such a command adds
+/// nothing that a converted state lacks: it leaves the ancestry alone, marks v2's versions only as
+/// [`crate::V2Event::converted`] does, and gives a mirror's live writes their time of arrival.
+pub const CONVERTED_FORMAT: u8 = 0;
+
 /// From this format on, the store keeps v2's guests from the keys of v3, and v3's `auth enable`
 /// ends guest access.
 pub const GUEST_FORMAT: u8 = 7;

@@ -8,6 +8,7 @@ use core::ops::Bound::Unbounded;
 use quorate_planted::planted;
 
 use crate::digest::{mix, of_dir, of_key, parts};
+use crate::format::CONVERTED_FORMAT;
 use crate::{
     Ancestry, Command, LogPosition, MemberChange, MemberInfo, Membership, Operation, Outcome,
     Paused, Refusal, Reply, Revision, Sliced, Store, ValueAt, ValueError, Values,
@@ -48,6 +49,9 @@ impl ReplicatedState {
     /// Must precede the application of the command in the log entry with this index and term.
     #[inline]
     pub fn begin_entry(&mut self, index: u64, term: u64, command: &[u8]) {
+        if Command::format_of(command) == Some(CONVERTED_FORMAT) {
+            return;
+        }
         // Imported data was written by clients, too.
         if self.ancestry.timeline.is_none() && !self.store.is_unused() {
             self.ancestry.client_writes = 1;
@@ -58,7 +62,10 @@ impl ReplicatedState {
     /// Counts a client's command that has changed keys, users or roles (TIMELINE-2).
     #[inline]
     pub fn count_client_write(&mut self) {
-        self.ancestry.client_writes = self.ancestry.client_writes.saturating_add(1);
+        // Converted commands precede the timeline, whose first command counts them as one.
+        if self.ancestry.timeline.is_some() {
+            self.ancestry.client_writes = self.ancestry.client_writes.saturating_add(1);
+        }
     }
 
     /// The keys, leases, users and alarms.

@@ -159,6 +159,8 @@ pub(crate) struct WriteBatch {
     pub(crate) position: LogPosition,
     /// See [`V2Event::by_v2`].
     pub(crate) by_v2: bool,
+    /// The command has the [`crate::command::CONVERTED_FORMAT`].
+    pub(crate) is_converted: bool,
     pub(crate) undo: Option<UndoMark>,
     next_sub: u32,
     took_revision: bool,
@@ -173,10 +175,19 @@ impl WriteBatch {
             time: ClusterTime::default(),
             position,
             by_v2: false,
+            is_converted: false,
             undo: None,
             next_sub: sub,
             took_revision: false,
         }
+    }
+
+    /// Notes in the event of a new version which API has written it.
+    fn mark(&self, event: V2Event, expiry: &Expiry) -> V2Event {
+        if self.is_converted {
+            return event.converted(expiry);
+        }
+        V2Event { by_v2: self.by_v2, ..event }
     }
 
     /// Whether the command has changed something, and so has a revision of its own.
@@ -256,7 +267,16 @@ impl Store {
     /// Equal on all members that applied the same commands, regardless of compaction. Not
     /// cryptographic.
     pub fn digest(&self) -> u64 {
-        let state = self.digest.wrapping_add(self.auth.digest());
+        self.digest_with(self.auth.digest())
+    }
+
+    /// The digest that a converted state had in its earlier format, which ignored guest access.
+    pub fn unconverted_digest(&self) -> u64 {
+        self.digest_with(self.auth.digest_with_guests(false))
+    }
+
+    fn digest_with(&self, auth_digest: u64) -> u64 {
+        let state = self.digest.wrapping_add(auth_digest);
         // The revision is included, because some commands change nothing else.
         state ^ mix(self.written ^ mix(self.revision.get()))
     }
@@ -481,7 +501,7 @@ impl Store {
             create: batch.revision,
             count: 1,
             sub: self.record(batch, KeyKind::Key, key),
-            v2_event: V2Event { by_v2: batch.by_v2, ..new.v2_event },
+            v2_event: batch.mark(new.v2_event, &new.expiry),
             value: new.value,
             expiry: new.expiry,
         };
@@ -500,7 +520,7 @@ impl Store {
             create: batch.revision,
             count: 0,
             sub: self.record(batch, KeyKind::Key, key),
-            v2_event: V2Event { by_v2: batch.by_v2, ..v2_event },
+            v2_event: batch.mark(v2_event, &Expiry::NONE),
             value: Value::empty(),
             expiry: Expiry::NONE,
         };

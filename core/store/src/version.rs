@@ -248,8 +248,9 @@ impl KeyVersion {
     /// Whether a v2 request wrote it, here or in the cluster that it was imported from.
     pub fn is_from_v2(&self) -> bool {
         let event = self.v2_event();
-        // An import has no `by_v2`, but no v3 request sets a key.
-        event.by_v2 || event.action == Action::Set
+        // Imported and converted versions may lack `by_v2`, but no v3 request has these events.
+        let is_v2_action = matches!(event.action, Action::Set | Action::CompareAndSwap);
+        event.by_v2 || is_v2_action || event.refresh
     }
 
     /// Whether its value has the same length and checksum as that of `other`. Reads neither.

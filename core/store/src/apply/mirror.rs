@@ -173,7 +173,7 @@ impl Store {
 
     /// Applies a batch of the source's writes, with their revisions and leases (MIRROR-1).
     fn repeat(&mut self, batch: Batch, first: &WriteBatch) -> Result<(), Refusal> {
-        self.current_mirror()?;
+        let mirror = self.current_mirror()?;
         // This refuses a batch that was already applied (MIRROR-2).
         self.check_latest(batch.after)?;
         // Check all leases before the first write, so that a refused batch changes nothing
@@ -187,7 +187,10 @@ impl Store {
             self.set_lease(id, ttl_s);
         }
         for write in batch.writes {
-            self.repeat_write(write, first.position);
+            // The source does not say when it was written, and a migration may pause for days.
+            let has_time = first.is_converted && write.revision > mirror.complete_at;
+            let wall = if has_time { first.wall } else { UnixMs(0) };
+            self.repeat_write(write, wall, first.position);
         }
         // The source may have revisions without writes, or whose writes it has compacted.
         self.revision = batch.revision;
@@ -206,7 +209,7 @@ impl Store {
     pub fn import_revision(&mut self, batch: Batch, position: LogPosition) {
         assert_eq!((batch.after, batch.revision), (self.revision, self.revision.next()));
         for write in batch.writes {
-            self.repeat_write(write, position);
+            self.repeat_write(write, UnixMs(0), position);
         }
     }
 
@@ -223,10 +226,9 @@ impl Store {
         Ok(())
     }
 
-    fn repeat_write(&mut self, write: Write, position: LogPosition) {
+    fn repeat_write(&mut self, write: Write, wall: UnixMs, position: LogPosition) {
         // MIRROR-1: revision and order are the source's, not the next ones of this store.
-        // The source does not say when it was written, and a migration may pause for days.
-        let mut batch = WriteBatch::of(write.revision, write.sub, UnixMs(0), position);
+        let mut batch = WriteBatch::of(write.revision, write.sub, wall, position);
         // Only an update or a deletion can share the name with a live key.
         let found = if write.version == 1 { None } else { self.keys.get_key_value(&write.key[..]) };
         let key: Key = found.map_or_else(|| Key::from(&write.key[..]), |(key, _)| key.clone());

@@ -119,7 +119,7 @@ impl Auth {
         if *self == Self::default() {
             return;
         }
-        out(&self.head_row());
+        out(&self.head_row(self.has_guests));
         // Roles come before users, whose rights are computed from them when they are loaded.
         for (name, role) in &self.roles {
             out(&role_row(name, role));
@@ -129,10 +129,10 @@ impl Auth {
         }
     }
 
-    pub(super) fn head_row(&self) -> Vec<u8> {
+    pub(super) fn head_row(&self, has_guests: bool) -> Vec<u8> {
         let mut row = Vec::from([AUTH]);
         // 0: disabled, 1: enabled, 2: enabled through v2.
-        row.u8(u8::from(self.enabled) + u8::from(self.has_guests));
+        row.u8(u8::from(self.enabled) + u8::from(has_guests));
         row.u64(self.revision);
         row.u64(self.since);
         row.bool(self.seen_by_tree);

@@ -220,9 +220,6 @@ impl Command {
         if format > FORMAT {
             return Err(DecodeError::Newer(format));
         }
-        if format == 0 {
-            return Err(DecodeError::Bad("command format"));
-        }
         let kind = read.u8()?;
         let level = u16::from_le_bytes([read.u8()?, read.u8()?]);
         // A later version may use this field for commands that older members must not apply.
