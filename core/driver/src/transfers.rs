@@ -336,3 +336,16 @@ impl Incoming {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use quorate_member::handshake::PROTOCOL;
+
+    #[test]
+    fn the_responses_of_a_receiver_keep_their_bytes() {
+        quorate_encodings::check(PROTOCOL, "state transfer", |section| {
+            section.bytes("done", super::DONE);
+            section.bytes("progress", super::PROGRESS);
+        });
+    }
+}

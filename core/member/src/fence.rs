@@ -179,3 +179,20 @@ fn write(disk: &impl Disk, name: &str, content: &impl Wire) -> Result<(), LogErr
     content.encode(&mut bytes);
     Ok(replace_file(disk, name, &bytes)?)
 }
+
+#[cfg(test)]
+mod tests {
+    use quorate_log::{FORMAT_VERSION, MemoryDisk};
+
+    use super::*;
+
+    #[test]
+    fn the_list_of_rescued_directories_keeps_its_bytes() {
+        let disk = MemoryDisk::default();
+        let rescued = RescuedDirectory { id: 1, last_entry: EntryId { term: 2, index: 3 } };
+        write(&disk, RESCUED_FILE, &BTreeSet::from([rescued])).unwrap();
+        quorate_encodings::check(&format!("directory {FORMAT_VERSION}"), "rescue", |section| {
+            section.bytes(RESCUED_FILE, &read_file(&disk, RESCUED_FILE).unwrap());
+        });
+    }
+}

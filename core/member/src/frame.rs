@@ -170,3 +170,50 @@ impl Encoding<Bytes> for Trailing {
         Ok(std::mem::replace(read, Read::new(Bytes::new())).rest())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::handshake::PROTOCOL;
+    use crate::health::VoterFault;
+
+    #[test]
+    fn frames_keep_their_bytes() {
+        let exceeded = |disk, memory| ExceededLimits { disk, memory, quota: false };
+        let frames = [
+            Frame::Raft(ClusterTime(1), "message".into()),
+            Frame::Forward(1, vec!["command".into()]),
+            Frame::NotDone(1, 2, NotDone::NameInUse),
+            Frame::ReadIndexRequest(1),
+            Frame::ReadIndexResponse(1, 2),
+            Frame::StateRequest(1, 2),
+            Frame::DigestRequest(1),
+            Frame::Digest(1, 2),
+            Frame::Differs(1, 2),
+            Frame::StopRequest(1),
+            Frame::StopResponse(Presence::Staying),
+            Frame::StopResponse(Presence::Behind),
+            Frame::StopResponse(Presence::Waiting),
+            Frame::StopResponse(Presence::Leaving),
+            Frame::Memory(1),
+            Frame::Fingerprint(1),
+            Frame::BackedUp(1),
+            Frame::LastEntry(1, 2),
+            Frame::ExceededLimits(1, exceeded(true, false)),
+            Frame::ExceededLimits(1, exceeded(false, true)),
+            Frame::FingerprintRequest(1, 2),
+            Frame::CheckRequest(1),
+            Frame::CheckRound(1, 2),
+            Frame::Report(1, VoterReport { round: 2, is_serving: true, reached: vec![3] }),
+            Frame::Verdict(
+                1,
+                2,
+                Health { tolerated_failures: 3, faults: vec![VoterFault::Behind(4)] },
+            ),
+        ];
+        // A member drops a frame of an unknown kind.
+        quorate_encodings::check(PROTOCOL, "frames", |section| {
+            section.extensible_variants("frame", &frames);
+        });
+    }
+}

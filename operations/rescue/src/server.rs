@@ -326,3 +326,41 @@ fn not_found(name: &str) -> DiskError {
 fn failed(kind: DiskErrorKind, name: &str, reason: String) -> DiskError {
     DiskError { kind, operation: "read", file: name.to_owned(), reason }
 }
+
+#[cfg(test)]
+mod tests {
+    use quorate_member::handshake::PROTOCOL;
+
+    use super::*;
+
+    #[test]
+    fn messages_keep_their_bytes() {
+        use Activity::{Leaderless, Quarantined, Stopped, Working};
+        let fence = |successor| Fence { successor, ..Fence::default() };
+        let calls = [
+            Call::Describe,
+            Call::Read { directory: "dir".to_owned(), file: "file".to_owned(), offset: 1, len: 2 },
+            Call::Fence { fence: fence(1), expected: Some(fence(2)) },
+        ];
+        let listings = vec![("dir".to_owned(), vec![("file".to_owned(), 2)])];
+        let responses = [
+            Response::Description {
+                name: "m0".to_owned(),
+                process: 1,
+                activity: Working,
+                listings,
+            },
+            Response::Data { len: 9, bytes: "bytes".into() },
+            Response::NotFound,
+            Response::Unreadable,
+            Response::Fenced(true),
+            Response::Failed("reason".to_owned()),
+        ];
+        quorate_encodings::check(PROTOCOL, "rescue", |section| {
+            section.value("request", &Request { proof: proof(1), call: Call::Describe });
+            section.variants("call", &calls);
+            section.variants("response", &responses);
+            section.variants("activity", &[Stopped, Quarantined, Leaderless, Working]);
+        });
+    }
+}

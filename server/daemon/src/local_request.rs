@@ -240,4 +240,50 @@ mod tests {
             assert!(command.join().unwrap().unwrap_err().contains("has not finished"));
         });
     }
+
+    /// The server may be older than the command. It refuses a task with an unknown tag.
+    #[test]
+    fn requests_and_results_keep_their_bytes() {
+        use quorate_backup::{RecoveryTarget, UnixMs};
+        use quorate_rescue::{Mode, Options};
+
+        use crate::rescue::Task;
+
+        let list = |text: &str| vec![text.to_owned()];
+        // Each boolean has its own pattern across these three options.
+        let options = |bit: u8, mode, restore| Options {
+            mode,
+            applies: bit == 0,
+            ignores_backup: bit == 1,
+            omits_leased_keys: bit != 2,
+            keeps_leased_keys: bit == 2,
+            is_latest_point: bit != 1,
+            accepts_split_brain: bit != 0,
+            is_verbose: true,
+            omits_auth: false,
+            confirmed_timelines: list("a"),
+            lost: list("b"),
+            stop: list("c"),
+            from: list("d"),
+            closed: list("e"),
+            timeline: Some("f".to_owned()),
+            backup_to: Some("g".to_owned()),
+            key_file: Some("h".to_owned()),
+            restore: Some(restore),
+            from_revision: 1,
+            bump_revision: Some(2),
+        };
+        let tasks = [
+            Task::MoveAside(true),
+            Task::Rescue(options(0, Mode::Rescue, RecoveryTarget::Latest)),
+            Task::Rescue(options(1, Mode::Force, RecoveryTarget::Revision(3))),
+            Task::Rescue(options(2, Mode::Flag, RecoveryTarget::Time(UnixMs(4)))),
+        ];
+        let results = [Response::Done, Response::Refused, Response::Failed];
+        let number = format!("directory {}", quorate_log::FORMAT_VERSION);
+        quorate_encodings::check(&number, "local requests", |section| {
+            section.extensible_variants("task", &tasks);
+            section.variants("result", &results.map(|result| result("text".to_owned())));
+        });
+    }
 }

@@ -224,4 +224,20 @@ mod tests {
         assert_eq!(outbox.queue().frames.len(), capacity + 1);
         assert!(outbox.take(&mut BytesMut::new()).is_err());
     }
+
+    #[test]
+    fn channels_and_requests_keep_their_numbers() {
+        use RequestKind::{Activity, CloseClient, LeaseTime, RenewLeases, Status, Value};
+        let outbox = Outbox::default();
+        for channel in [REPLICA, REQUEST, RESPONSE, PING, PONG, OFFER_STATE] {
+            outbox.push(channel, "x".into());
+        }
+        let mut frames = BytesMut::new();
+        outbox.take(&mut frames).unwrap();
+        let kinds = [RenewLeases, LeaseTime, Value, Status, Activity, CloseClient];
+        quorate_encodings::check(quorate_member::handshake::PROTOCOL, "link", |section| {
+            section.bytes("a frame in each channel", &frames);
+            section.bytes("kinds of requests", &kinds.map(|kind| kind as u8));
+        });
+    }
 }

@@ -132,3 +132,27 @@ pub(super) fn hash(bytes: &[u8]) -> u64 {
     let (head, _) = digest.split_first_chunk().expect("a SHA-256 has 32 bytes");
     u64::from_le_bytes(*head).max(1)
 }
+
+#[cfg(test)]
+mod tests {
+    use quorate_log::{FORMAT_VERSION, MemoryDisk};
+    use quorate_store::Replaced;
+
+    use super::*;
+
+    /// The file ends with a hash of its content, from which all founders derive their ids.
+    #[test]
+    fn an_agreement_keeps_its_bytes() {
+        let replaced = vec![Replaced { id: TimelineId(5), client_writes: 6 }];
+        let predecessors = Predecessors { highest_revision: 4, replaced };
+        let forming = Forming {
+            founders: vec![MemberInfo { id: 1, name: "m1".to_owned(), ..MemberInfo::default() }],
+            restore: Some(RestorePoint { timeline: TimelineId(2), index: 3, predecessors }),
+        };
+        let disk = MemoryDisk::default();
+        Agreement { token: 1, forming }.save(&disk).unwrap();
+        quorate_encodings::check(&format!("directory {FORMAT_VERSION}"), "join", |section| {
+            section.bytes(AGREEMENT_FILE, &read_file(&disk, AGREEMENT_FILE).unwrap());
+        });
+    }
+}

@@ -191,4 +191,17 @@ mod tests {
             assert_eq!(encode(&message, 0), None);
         }
     }
+
+    #[test]
+    fn messages_keep_their_bytes() {
+        let mut message = append();
+        message.commit_term = 6;
+        message.reject = true;
+        message.reject_hint = 300;
+        message.context = "context".into();
+        quorate_encodings::check(crate::handshake::PROTOCOL, "raft", |section| {
+            section.bytes("fields", &encode(&message, 0).unwrap());
+            section.text("kinds", format!("{KINDS:?}"));
+        });
+    }
 }

@@ -126,4 +126,17 @@ mod tests {
             assert_eq!(load_location_use(path, &location("/b"), None), LocationUse::Used(None));
         }
     }
+
+    #[test]
+    fn the_file_keeps_its_bytes() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path();
+        record(path, &location("/a"), LocationUse::Used(None)).unwrap();
+        record(path, &location("s3://b"), LocationUse::Used(Some(TimelineId(0xc1 << 56)))).unwrap();
+        let text = fs::read_to_string(path.join(BACKUP_LOCATIONS_FILE)).unwrap();
+        let number = format!("directory {}", quorate_log::FORMAT_VERSION);
+        quorate_encodings::check(&number, "backup", |section| {
+            section.text(BACKUP_LOCATIONS_FILE, format!("{text:?}"));
+        });
+    }
 }

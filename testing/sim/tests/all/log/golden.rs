@@ -1,6 +1,6 @@
 //! Reference files of the data directory's format. A change to them needs a new format version.
 //!
-//! `ACCEPT=1 cargo test log::golden` writes the files of the current version.
+//! `UPDATE=1 cargo test log::golden` writes the files of a new version.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -99,9 +99,9 @@ fn load() -> (SimDisk, String) {
 
 #[test]
 fn the_reference_files_are_readable() {
-    if std::env::var_os("ACCEPT").is_some() {
+    let directory = directory();
+    if std::env::var_os("UPDATE").is_some() && !directory.exists() {
         let disk = write_present_version();
-        let directory = directory();
         fs::create_dir_all(&directory).expect("it can be made");
         for name in disk.list().expect("the disk works") {
             let content = disk.content(&name).expect("it is listed");
