@@ -2,8 +2,6 @@
 
 use alloc::string::String;
 
-use quorate_store::codec::OLDER_FORMAT_ADVICE;
-
 use crate::disk::{DiskError, DiskErrorKind};
 
 /// Data that is unreadable, or differs from what was written and is not an incomplete last write.
@@ -65,11 +63,11 @@ pub enum LogError {
         /// The version found.
         found: u32,
     },
-    /// Written by a build whose format this program no longer reads. Halt and show the message. It
-    /// is not corruption, so repair nothing.
+    /// Written in an earlier format, which this crate does not read. It is not corruption, so
+    /// repair nothing.
     #[error(
-        "{file} has format version {found}, which this binary no longer reads. Nothing was \
-         changed. To keep the data, {OLDER_FORMAT_ADVICE}"
+        "{file} has the earlier format version {found}. Nothing was changed. Start the server once \
+         on this data directory: it converts the files, or says why it cannot"
     )]
     Older {
         /// The file's name within the data directory.
@@ -117,7 +115,7 @@ impl LogError {
     }
 }
 
-/// The format version of the files. Lower numbers are retired.
+/// The format version of the files.
 pub const FORMAT_VERSION: u32 = 4;
 /// The version of an identity whose log may have commands of format 7. The layout is the same, but
 /// a build that cannot apply these commands refuses the directory before it changes anything.

@@ -30,8 +30,8 @@
 //! HANDSHAKE-3: a removed, wiped or outdated member stops once it reaches its cluster, and so does
 //!     a copy beside its connected original.
 //! HANDSHAKE-4: a legitimate member is admitted eventually, also by one that missed its addition.
-//! HANDSHAKE-7: servers with different protocols refuse each other ([`check_protocol`]). Neither
-//!     changes its data, and an empty one that has met an older one forms no cluster.
+//! HANDSHAKE-7: servers with different protocols refuse each other. Neither changes its data, and
+//!     an empty one that has met the other forms no cluster.
 //!
 //! Limits: a record protects only once the recipient has applied it. And each start of a copy
 //! counts, so a copy that is started often enough without reaching a peer catches up with the
@@ -56,7 +56,7 @@ use quorate_store::{MemberInfo, Membership, Refusal, Relation, Role, StorageId, 
 use self::addresses::{Addresses, with_hints};
 pub use self::announcement::Announcement;
 use self::hello::proof;
-pub use self::hello::{Hello, OLDER_PROTOCOL, PROTOCOL, PeerRefusal, RescueProof, check_protocol};
+pub use self::hello::{Hello, OtherProtocol, PROTOCOL, PeerRefusal, RescueProof};
 pub use self::ids::{cluster_id, member_id, restored_cluster_id};
 pub use self::lineage::Lineage;
 pub(crate) use self::outdated::set_marker;

@@ -2,4 +2,5 @@
 //!
 //! No other crate knows these formats. This one never writes them.
 
+pub mod directory;
 pub mod state;

@@ -33,7 +33,6 @@ use quorate_net::tls::ClientCertificate;
 use quorate_net::websocket;
 use quorate_net::{CallResponse, ClientThreads, Handler, Listener, Parsed, Port};
 use quorate_node::peer;
-use quorate_node::peer::PeerRefusal;
 use quorate_proto::method::{Method, UnaryMethod};
 use tokio::sync::watch;
 use tonic::Status;
@@ -69,10 +68,6 @@ impl Router {
     /// Serves a request that a web page may have sent.
     async fn respond_http(&self, mut request: Request<Body>) -> Response<Body> {
         let node = &self.grpc.node;
-        if self.role == Role::Peer && peer::is_older_request(&request) {
-            peer::log_older_request(node.peers(), request.headers());
-            return peers::refuse(&PeerRefusal::OlderProtocol);
-        }
         // A web page can send neither a peer upgrade nor proof of the join secret, so these
         // requests skip the origin check.
         if self.role == Role::Peer && peer::is_upgrade(request.headers()) {

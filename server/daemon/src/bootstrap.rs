@@ -29,6 +29,7 @@ use std::sync::Arc;
 use client::Client;
 use discovery::{Keys, Tree};
 use domain::resolv::StubResolver;
+use quorate_member::handshake::OtherProtocol;
 use quorate_member::startup::PeerReport;
 use quorate_net::tls::Tls;
 use quorate_node::Plan;
@@ -54,6 +55,15 @@ pub async fn plan(config: &Config, is_retry: bool, tls: &Arc<Tls>) -> Result<Pla
 /// Asks the other members of a new cluster what they have. Takes up to a second.
 pub(crate) async fn ask(tls: &Arc<Tls>, plan: &Plan) -> Result<Vec<PeerReport>, BootError> {
     peers::ask(&Client(tls.clone()), plan).await
+}
+
+/// Fails if one of these members of a cluster runs an incompatible build. Takes up to two seconds.
+pub(crate) async fn check_protocols(
+    tls: &Arc<Tls>,
+    cluster_id: u64,
+    members: &[MemberInfo],
+) -> Result<(), OtherProtocol> {
+    peers::check_protocols(&Client(tls.clone()), cluster_id, members).await
 }
 
 pub(crate) fn log_plan(plan: &Plan) {

@@ -5,6 +5,7 @@
 
 pub mod bootstrap;
 pub mod config;
+pub mod convert;
 pub mod exposure;
 mod join;
 pub mod layout;

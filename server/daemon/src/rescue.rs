@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_backup_io::ScratchDisk;
+use quorate_log::LogError;
 use quorate_member::startup::{Event, Intent};
 use quorate_net::tls::Tls;
 use quorate_node::data_dir::{self, aside};
@@ -29,6 +30,7 @@ pub(crate) use self::local::{LocalServer, MemberState};
 use self::site::ServerSite;
 pub use self::site::normalize_location;
 use crate::config::Config;
+use crate::convert;
 use crate::join::{self, blocking};
 use crate::layout;
 use crate::local_request::{self, RESCUE, Response};
@@ -99,7 +101,12 @@ pub fn execute(
     let disk = FsDisk::open(&path)?;
     let is_plan = matches!(task, Task::Rescue(options) if !options.applies);
     let _lock = if is_plan { DirLock::take_to_read(&disk)? } else { Some(DirLock::take(&disk)?) };
-    quorate_log::check_format(&disk)?;
+    match quorate_log::check_format(&disk) {
+        // An old directory may be too damaged to convert.
+        Err(LogError::Older { .. })
+            if matches!(task, Task::MoveAside(_)) && !convert::is_begun(&path)? => {}
+        result => result?,
+    }
     let finish = || if is_plan { Ok(()) } else { aside::finish_interrupted(&path) };
     finish()?;
     let (is_ok, mut text) = match task {
@@ -117,6 +124,14 @@ pub fn execute(
         })?,
     };
     finish()?;
+    if matches!(task, Task::MoveAside(_)) {
+        for folder in convert::rename_old_folders(&path)? {
+            text += &format!(
+                "\nFiles of an earlier format are in {} instead, where a rescue does not read them.",
+                folder.display()
+            );
+        }
+    }
     text += &match task {
         Task::MoveAside(true) => {
             "\nThe server is not running, and only a running server accepts --new-cluster. Start \

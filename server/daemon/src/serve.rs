@@ -515,12 +515,16 @@ pub async fn start(config: &Config) -> Result<Running, ServeError> {
 fn open(config: &Config, root: &Path) -> Result<(MemberDir, Arc<Tls>), ServeError> {
     let settings = member_settings(config);
     let dir = MemberDir::open(&settings)?;
-    let urls = [&config.listen_client_urls[..], &config.listen_peer_urls];
-    let tls = Tls::load(&config.tls, root, urls)?;
+    let tls = load_tls(config, root)?;
     for warning in tls.wrong_hosts(&settings.advertise_client_urls, &settings.advertise_peer_urls) {
         tracing::warn!("{warning}");
     }
     Ok((dir, tls))
+}
+
+fn load_tls(config: &Config, root: &Path) -> Result<Arc<Tls>, ServeError> {
+    let urls = [&config.listen_client_urls[..], &config.listen_peer_urls];
+    Ok(Tls::load(&config.tls, root, urls)?)
 }
 
 fn member_settings(config: &Config) -> quorate_node::Config {

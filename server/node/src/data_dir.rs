@@ -37,6 +37,10 @@ const UNFINISHED: &str = "importing";
 const IDENTITY: &str = "identity";
 /// Begins the names of the subdirectories with the files of earlier members.
 const MOVED: &str = "removed-";
+/// The subdirectory in which the files of a conversion from an earlier format are written.
+pub const CONVERTING: &str = "converting";
+/// Begins the names of the subdirectories with files of an earlier format.
+pub const OLD_FORMAT: &str = "old-format-";
 /// Begins the names of the requests and unfinished directories of a rescue.
 const RESCUE: &str = "rescue";
 
@@ -156,12 +160,23 @@ fn is_auxiliary(name: &OsStr) -> bool {
         || name.starts_with(SETTINGS_FILE)
         || name.starts_with(BACKUP_LOCATIONS_FILE)
         || name.starts_with(MOVED)
+        || name.starts_with(OLD_FORMAT)
         || name.starts_with(RESCUE)
+        || name == CONVERTING
         || name == AUDIT_MARKER
 }
 
 /// The names of the subdirectories with the files of earlier members, sorted.
 fn list_moved(path: &Path) -> io::Result<Vec<String>> {
+    list_folders(path, MOVED)
+}
+
+/// Whether a subdirectory has the files of an earlier member, in any format.
+fn had_member(path: &Path) -> io::Result<bool> {
+    Ok(!list_moved(path)?.is_empty() || !list_folders(path, OLD_FORMAT)?.is_empty())
+}
+
+fn list_folders(path: &Path, prefix: &str) -> io::Result<Vec<String>> {
     let entries = match fs::read_dir(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         other => other?,
@@ -170,7 +185,7 @@ fn list_moved(path: &Path) -> io::Result<Vec<String>> {
     for entry in entries {
         let entry = entry?;
         if let Ok(name) = entry.file_name().into_string()
-            && name.starts_with(MOVED)
+            && name.starts_with(prefix)
             && entry.file_type()?.is_dir()
         {
             names.push(name);
@@ -191,7 +206,7 @@ pub fn check_unused(path: &Path) -> Result<(), CreateError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         other => other.map_err(failed(path))?,
     };
-    let had_member = !list_moved(path).map_err(failed(path))?.is_empty();
+    let had_member = had_member(path).map_err(failed(path))?;
     let mut result = Ok(());
     for entry in entries {
         let name = entry.map_err(failed(path))?.file_name();

@@ -22,36 +22,19 @@ use http::header::{CONNECTION, HeaderMap, HeaderValue, UPGRADE};
 use http::{Request, Response, StatusCode, Version};
 use hyper_util::rt::TokioIo;
 use quorate_driver::Purpose;
-use quorate_member::handshake::{OLDER_PROTOCOL, PROTOCOL};
+use quorate_member::handshake::PROTOCOL;
 
 use crate::inbox::PeerInput;
 
 pub(crate) use admission::Admission;
 pub use connect::{EtcdMember, confirm_leader, is_etcd, report_stop};
 pub use hello::{
-    DATA, HAS_FILES, HAS_WRITES, LEADER, LINK, PROBE, PULL_STATE, STATE, is_older_response,
+    DATA, HAS_FILES, HAS_WRITES, LEADER, LINK, PROBE, PULL_STATE, STATE, has_other_protocol,
     write_last_write, write_protocol, write_rescue_proof,
 };
 pub use peers::Peers;
 pub use quorate_member::handshake::PeerRefusal;
 pub(crate) use sockets::{Pipe, Sockets};
-
-/// The paths at which older builds exchanged their status, joined, and rescued. Ours differ, so
-/// that neither side acts on a request of the other (HANDSHAKE-7).
-const OLDER_PATHS: [&str; 4] = [OLDER_STATUS, "/quorate/join", "/quorate/rescue", "/quorate/late"];
-/// The first of them.
-pub const OLDER_STATUS: &str = "/quorate/status";
-
-/// Whether a request to the peer port is from an older build.
-pub fn is_older_request<B>(request: &Request<B>) -> bool {
-    request.headers().get(UPGRADE).is_some_and(|protocol| protocol == OLDER_PROTOCOL)
-        || OLDER_PATHS.contains(&request.uri().path())
-}
-
-/// Logs that this member has refused an older build, unless it has done so recently.
-pub fn log_older_request(peers: &Peers, headers: &HeaderMap) {
-    peers.admission.log(hello::read_member(headers), &PeerRefusal::OlderProtocol);
-}
 
 /// Whether a request asks to upgrade to the protocol between members. Scripts on web pages cannot
 /// set this header.

@@ -11,7 +11,7 @@ use quorate_client::cli::progress::Progress;
 use quorate_daemon::local_request::RESET_ROOT_PASSWORD;
 use quorate_daemon::rescue::Task;
 use quorate_daemon::restore::write;
-use quorate_daemon::{bootstrap, layout};
+use quorate_daemon::{bootstrap, convert, layout};
 use quorate_etcd_files::bolt::Database;
 use quorate_etcd_files::{
     self as etcd_files, DataDir, FileError, HashCheck, ImportError, ImportRisk,
@@ -79,6 +79,9 @@ pub fn execute(command: &UtilCommand, command_line: fn() -> clap::Command) -> Do
 fn verify(data_dir: &Path) -> Done {
     let disk = FsDisk::open(data_dir)?;
     data_dir::check_finished(data_dir)?;
+    if let Some(text) = convert::verify(&disk)? {
+        return print(text);
+    }
     quorate_log::check_format(&disk)?;
     let report = quorate_log::verify(&disk)?;
     // A log without an identity is in the report. Without both, this is not a data directory.

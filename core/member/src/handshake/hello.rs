@@ -2,7 +2,6 @@
 
 use quorate_log::Identity;
 use quorate_planted::planted;
-use quorate_store::codec::OLDER_FORMAT_ADVICE;
 use quorate_store::{StorageId, TimelineId};
 use sha2::{Digest as _, Sha256};
 
@@ -11,21 +10,14 @@ use crate::EntryId;
 
 /// The name and version of the protocol between members.
 pub const PROTOCOL: &str = "quorate-2";
-/// The protocol of the builds before the first release.
-pub const OLDER_PROTOCOL: &str = "quorate-1";
 
-/// Checks the protocol that a Quorate server has named, before anything else that it has sent
-/// (HANDSHAKE-7). Older builds name theirs only in a hello.
-///
-/// # Errors
-/// [`PeerRefusal::OlderProtocol`]; [`PeerRefusal::InvalidHello`] for an unknown protocol.
-pub fn check_protocol(theirs: Option<&str>) -> Result<(), PeerRefusal> {
-    match theirs {
-        Some(PROTOCOL) => Ok(()),
-        Some(OLDER_PROTOCOL) | None => Err(PeerRefusal::OlderProtocol),
-        Some(_) => Err(PeerRefusal::InvalidHello),
-    }
-}
+/// The Quorate server at this peer URL does not use [`PROTOCOL`] (HANDSHAKE-7).
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+#[error(
+    "the server at {0} does not use the peer protocol {PROTOCOL}, so it cannot be in a cluster \
+     with this one. Stop all members, then start all of them with the newer build"
+)]
+pub struct OtherProtocol(pub String);
 
 /// The part of a refusal that proves a rescue.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -84,12 +76,6 @@ pub enum PeerRefusal {
          members or incompatible versions"
     )]
     InvalidHello,
-    /// It runs a build from before the first release. Both sides log this text.
-    #[error(
-        "an older build of Quorate (protocol {OLDER_PROTOCOL}) cannot be in a cluster with this \
-         one ({PROTOCOL}). To move its data, {OLDER_FORMAT_ADVICE}"
-    )]
-    OlderProtocol,
     /// The hello has arrived, but not as an upgrade.
     #[error(
         "the `Upgrade: {PROTOCOL}` header did not arrive over HTTP/1.1: configure the proxy \
@@ -170,8 +156,8 @@ impl PeerRefusal {
     /// The HTTP status of the refusal. The caller's reaction depends on nothing else.
     pub fn status(&self) -> u16 {
         match self {
-            // HANDSHAKE-7: after this status, older builds only retry.
-            Self::InvalidHello | Self::OlderProtocol => 400,
+            // HANDSHAKE-7: after this status, a caller of any protocol only retries.
+            Self::InvalidHello => 400,
             Self::NoUpgrade => 426,
             Self::Cluster { .. }
             | Self::Lineage { .. }

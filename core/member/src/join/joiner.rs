@@ -128,8 +128,8 @@ pub struct Joiner {
     hearsay: BTreeSet<String>,
     /// Names of the servers that had data at the last contact. Silence does not remove one.
     with_data: BTreeSet<String>,
-    /// Peer URLs at which an older build ran at the last contact. Silence does not remove one.
-    older_urls: BTreeSet<String>,
+    /// Peer URLs that had another protocol at the last contact. Silence does not remove one.
+    incompatible_urls: BTreeSet<String>,
     /// Since when the founders have differed from those of the agreement.
     outdated_since: Option<Monotonic>,
     /// The founders for which the backup location is being surveyed, and when that began.
@@ -169,7 +169,7 @@ impl Joiner {
             met: BTreeMap::new(),
             hearsay: BTreeSet::new(),
             with_data: BTreeSet::new(),
-            older_urls: BTreeSet::new(),
+            incompatible_urls: BTreeSet::new(),
             outdated_since: None,
             survey: None,
             backup: None,
@@ -208,17 +208,17 @@ impl Joiner {
         }
     }
 
-    /// Learns that the server at `url` runs an older build, and so may have data (HANDSHAKE-7).
-    pub fn note_older_server(&mut self, url: &str) {
-        if self.older_urls.len() < MAX_ADDRESSES {
-            self.older_urls.insert(url.to_owned());
+    /// Learns that the server at `url` has another protocol, and may have data (HANDSHAKE-7).
+    pub fn note_other_protocol(&mut self, url: &str) {
+        if self.incompatible_urls.len() < MAX_ADDRESSES {
+            self.incompatible_urls.insert(url.to_owned());
         }
     }
 
     /// The peer URLs that a round probes in addition to the addresses of `--join`.
     pub fn learned_urls(&self) -> Vec<String> {
         let urls: BTreeSet<_> =
-            self.met.keys().chain(&self.hearsay).chain(&self.older_urls).collect();
+            self.met.keys().chain(&self.hearsay).chain(&self.incompatible_urls).collect();
         let others = urls.into_iter().filter(|url| !self.settings.peer_urls.contains(url));
         others.cloned().collect()
     }
@@ -234,7 +234,7 @@ impl Joiner {
         }
         for probe in probes {
             self.note_caller(now, &probe.status);
-            self.older_urls.remove(&probe.url);
+            self.incompatible_urls.remove(&probe.url);
         }
         let hearsay = probes.iter().flat_map(|probe| &probe.status.known_urls);
         self.hearsay = hearsay.take(MAX_ADDRESSES).cloned().collect();
@@ -259,8 +259,8 @@ impl Joiner {
             Some(step) => return step,
             None => {}
         }
-        if let Some(url) = self.older_urls.first() {
-            return JoinStep::Wait(WaitReason::OlderServer(url.clone()));
+        if let Some(url) = self.incompatible_urls.first() {
+            return JoinStep::Wait(WaitReason::OtherProtocol(url.clone()));
         }
         if self.settings.is_replica {
             return JoinStep::Wait(WaitReason::NoCluster);
@@ -352,7 +352,7 @@ impl Joiner {
     /// JOIN-1: while a server has data, no founder may act on this server's agreement.
     fn agreement(&self) -> Option<&Agreement> {
         let Directory::Agreed(agreement) = &self.directory else { return None };
-        (self.with_data.is_empty() && self.older_urls.is_empty()).then_some(agreement)
+        (self.with_data.is_empty() && self.incompatible_urls.is_empty()).then_some(agreement)
     }
 
     fn renew_token(&mut self) {

@@ -1,7 +1,7 @@
 //! Why a server waits, in words for its operator.
 
 use crate::Advice;
-use crate::handshake::PeerRefusal;
+use crate::handshake::OtherProtocol;
 
 /// Why a server is not a member yet.
 #[allow(missing_docs, reason = "the texts say it")]
@@ -38,8 +38,8 @@ pub enum WaitReason {
         advice = Advice::Rescue
     )]
     ServerHasData(String),
-    #[error("cannot join {0}: {refusal}", refusal = PeerRefusal::OlderProtocol)]
-    OlderServer(String),
+    #[error("{}", OtherProtocol(.0.clone()))]
+    OtherProtocol(String),
     #[error(
         "no member is responding, and a replica cannot form a cluster. Start the servers listed in \
          --join, and do not list a replica among the founding servers"
@@ -137,7 +137,7 @@ impl WaitReason {
             Self::Starting => false,
             Self::OtherSize { .. }
             | Self::DuplicateName(_)
-            | Self::OlderServer(_)
+            | Self::OtherProtocol(_)
             | Self::OtherCluster { .. }
             | Self::TwoClusters(..)
             | Self::Removed(_)

@@ -43,16 +43,16 @@ fn round(server: &mut Joiner, now_ms: u64, statuses: &[&ServerStatus]) -> JoinSt
     step
 }
 
-/// An older build speaks another peer protocol (HANDSHAKE-7).
+/// HANDSHAKE-7
 #[test]
-fn no_cluster_forms_until_a_server_of_an_older_build_is_replaced() {
+fn no_cluster_forms_until_a_server_with_another_protocol_is_replaced() {
     let mut founder = server_with("q-0", 1, 1, 0);
     let replacement = server_with("q-1", 2, 1, 0).status();
     let url = replacement.peer_urls[0].clone();
-    founder.note_older_server(&url);
+    founder.note_other_protocol(&url);
     for now_ms in [0, 3_600_000] {
         let step = round(&mut founder, now_ms, &[]);
-        assert_eq!(step, JoinStep::Wait(WaitReason::OlderServer(url.clone())));
+        assert_eq!(step, JoinStep::Wait(WaitReason::OtherProtocol(url.clone())));
         assert!(founder.learned_urls().contains(&url));
     }
     let step = round(&mut founder, 3_600_001, &[&replacement]);

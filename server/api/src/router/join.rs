@@ -16,12 +16,12 @@ use quorate_net::task::spawn_blocking;
 use quorate_net::tls::{ClientCertificate, ProvedSecret};
 use quorate_net::{CallResponse, Handler, Parsed};
 use quorate_node::Node;
-use quorate_node::peer::{self, PeerRefusal};
+use quorate_node::peer;
 use quorate_proto::Reason;
 use quorate_proto::inspect::LastWrite;
 use tokio::sync::Semaphore;
 
-use super::peers::{refuse, refuse_other_timeline};
+use super::peers::refuse_other_timeline;
 use crate::Survivor;
 use crate::web::{bad_request, text_response, with_reason};
 
@@ -40,9 +40,6 @@ const MAX_UNPROVEN_REQUESTS: usize = 2;
 pub trait Waiting: Send + Sync + 'static {
     /// Takes the status of a caller, and returns its own; `None` if it does not try to join.
     fn exchange(&self, caller: &ServerStatus) -> Option<ServerStatus>;
-
-    /// Takes the status of a caller that runs an older build.
-    fn note_older_caller(&self, caller: &ServerStatus);
 
     /// Returns why it waits and what an operator can do, and whether its member was removed.
     fn reason(&self) -> (String, bool);
@@ -118,9 +115,6 @@ async fn read(request: Request<Body>) -> Bytes {
 
 impl WaitingRouter {
     async fn route(&self, request: Request<Body>) -> Response<Body> {
-        if self.role == Role::Peer && peer::is_older_request(&request) {
-            return self.refuse_older(request).await;
-        }
         if is_rescue(self.role, &request) {
             return respond_to_rescue(self.survivor.clone(), request).await;
         }
@@ -158,17 +152,6 @@ impl WaitingRouter {
             response.headers_mut().insert(peer::DATA, peer::HAS_FILES);
         }
         with_reason(response, Some(reason))
-    }
-
-    /// The caller may be a member that `--join` does not list, and have the only data (JOIN-1).
-    async fn refuse_older(&self, request: Request<Body>) -> Response<Body> {
-        if request.extensions().get::<ProvedSecret>().is_some()
-            && request.uri().path() == peer::OLDER_STATUS
-            && let Ok(caller) = ServerStatus::decode(read(request).await)
-        {
-            self.server.note_older_caller(&caller);
-        }
-        refuse(&PeerRefusal::OlderProtocol)
     }
 }
 

@@ -44,7 +44,7 @@ pub(super) async fn respond(node: &Node, request: Request<Body>) -> Response<Bod
     }
 }
 
-pub(super) fn refuse(reason: &PeerRefusal) -> Response<Body> {
+fn refuse(reason: &PeerRefusal) -> Response<Body> {
     let status = StatusCode::from_u16(reason.status()).unwrap_or(StatusCode::BAD_REQUEST);
     text_response(status, format!("{reason}\n"))
 }

@@ -1,7 +1,8 @@
 //! Why a new member cannot find or join its cluster.
 
+use quorate_member::handshake::OtherProtocol;
 use quorate_member::startup::Conflict;
-use quorate_node::peer::{EtcdMember, PeerRefusal};
+use quorate_node::peer::EtcdMember;
 
 use super::discovery::DiscoveryError;
 
@@ -40,9 +41,9 @@ pub enum BootError {
     /// The other members run etcd.
     #[error(transparent)]
     Etcd(#[from] EtcdMember),
-    /// The server at this peer URL runs an older build.
-    #[error("cannot join {0}: {refusal}", refusal = PeerRefusal::OlderProtocol)]
-    OlderPeer(String),
+    /// Another member runs an incompatible build.
+    #[error(transparent)]
+    OtherProtocol(#[from] OtherProtocol),
     /// No other member answered.
     #[error("cannot fetch cluster info from peer urls: {0}")]
     Unreachable(String),

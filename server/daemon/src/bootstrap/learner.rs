@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use http::{Method, Request};
 use quorate_api::learner::{PATH, PEER_URLS, TOKEN};
+use quorate_member::handshake::OtherProtocol;
 use quorate_net::Url;
-use quorate_node::peer::{is_etcd, is_older_response};
+use quorate_node::peer::{has_other_protocol, is_etcd};
 use tokio::time::sleep;
 
 use super::client::Client;
@@ -36,13 +37,13 @@ pub(super) async fn join(
                 .header(PEER_URLS, peer_urls.as_bytes());
             let response = client.send(&url, PATH, request, String::new(), REQUEST_TIMEOUT).await;
             let info = match response {
-                // Neither an older build nor etcd has this path.
+                // Neither etcd nor a server with another protocol has this path.
                 Ok(response)
                     if response.status == 404
-                        && is_older_response(&response.headers)
+                        && has_other_protocol(&response.headers)
                         && !is_etcd(&client.0, &url, REQUEST_TIMEOUT).await =>
                 {
-                    return Err(BootError::OlderPeer(url));
+                    return Err(OtherProtocol(url).into());
                 }
                 // A rejection is final. Other failures may only mean that the cluster is still
                 // forming.

@@ -5,8 +5,9 @@
 use std::time::{Duration, Instant};
 
 use http::HeaderValue;
+use quorate_member::handshake::OtherProtocol;
 use quorate_member::startup::{Conflict, PeerReport};
-use quorate_node::peer::{self, EtcdMember, PeerRefusal, is_etcd};
+use quorate_node::peer::{self, EtcdMember, is_etcd};
 use quorate_proto::Reason;
 use quorate_store::MemberInfo;
 use serde_json::Value;
@@ -19,6 +20,8 @@ use super::{BootError, Plan, address};
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for members of a new cluster, as in etcd: most have not started yet.
 const NEW_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for members that should be stopped, but may be busy.
+const STOPPED_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for resolving the host names of URLs.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -30,8 +33,8 @@ pub(super) struct ClusterInfo {
     /// Sorted by id.
     pub(super) members: Vec<MemberInfo>,
     is_etcd: bool,
-    /// It runs an older build, unless it runs etcd.
-    is_older: bool,
+    /// See [`peer::has_other_protocol`].
+    has_other_protocol: bool,
     /// The value of [`peer::DATA`].
     data: Option<HeaderValue>,
 }
@@ -43,8 +46,8 @@ pub(super) enum InfoError {
     Request(#[from] RequestError),
     #[error("status {status}")]
     Status { status: u16, has_data: bool },
-    #[error("{}", PeerRefusal::OlderProtocol)]
-    OlderProtocol,
+    #[error("it uses another peer protocol")]
+    OtherProtocol,
     #[error("no cluster ID: not an etcd peer URL")]
     NoClusterId,
     #[error("invalid member list")]
@@ -69,7 +72,7 @@ pub(super) async fn ask(client: &Client, new: &Plan) -> Result<Vec<PeerReport>, 
             Ok((url, Err(InfoError::Status { has_data, .. }))) => {
                 reports.push(PeerReport { url, has_data, cluster: None });
             }
-            Ok((url, Err(InfoError::OlderProtocol))) => return Err(BootError::OlderPeer(url)),
+            Ok((url, Err(InfoError::OtherProtocol))) => return Err(OtherProtocol(url).into()),
             Ok((_, Err(_))) | Err(_) => {}
         }
     }
@@ -77,16 +80,36 @@ pub(super) async fn ask(client: &Client, new: &Plan) -> Result<Vec<PeerReport>, 
     Ok(reports)
 }
 
-/// Fails for etcd and for older builds (HANDSHAKE-7). They answer `GET /members` like this one, but
-/// use another protocol between members.
+/// Fails for etcd and for incompatible builds (HANDSHAKE-7). They answer `GET /members` like this
+/// one, but use another protocol between members.
 fn check_program(plan: &Plan, info: &ClusterInfo) -> Result<(), BootError> {
     if info.is_etcd {
         Err(BootError::Etcd(EtcdMember { url: info.url.clone(), flags: super::flags_of(plan) }))
-    } else if info.is_older {
-        Err(BootError::OlderPeer(info.url.clone()))
+    } else if info.has_other_protocol {
+        Err(OtherProtocol(info.url.clone()).into())
     } else {
         Ok(())
     }
+}
+
+/// Fails if one of `members` responds for this cluster, or as a waiting server, with another
+/// protocol.
+pub(super) async fn check_protocols(
+    client: &Client,
+    cluster_id: u64,
+    members: &[MemberInfo],
+) -> Result<(), OtherProtocol> {
+    let mut requests = request_members(client, members.iter(), STOPPED_TIMEOUT);
+    while let Some(response) = requests.join_next().await {
+        match response {
+            Ok((url, Ok(info))) if info.has_other_protocol && info.cluster_id == cluster_id => {
+                return Err(OtherProtocol(url));
+            }
+            Ok((url, Err(InfoError::OtherProtocol))) => return Err(OtherProtocol(url)),
+            Ok(_) | Err(_) => {}
+        }
+    }
+    Ok(())
 }
 
 /// Plans to join the cluster of the other members. `listed` is the cluster in `--initial-cluster`.
@@ -241,9 +264,16 @@ fn request_info(
     plan: &Plan,
     limit: Duration,
 ) -> JoinSet<(String, Result<ClusterInfo, InfoError>)> {
+    request_members(client, plan.members.iter().filter(|one| one.id != plan.member_id), limit)
+}
+
+fn request_members<'a>(
+    client: &Client,
+    members: impl Iterator<Item = &'a MemberInfo>,
+    limit: Duration,
+) -> JoinSet<(String, Result<ClusterInfo, InfoError>)> {
     let mut requests = JoinSet::new();
-    let others = plan.members.iter().filter(|one| one.id != plan.member_id);
-    for url in others.flat_map(|member| member.peer_urls.clone()) {
+    for url in members.flat_map(|member| member.peer_urls.clone()) {
         let client = client.clone();
         requests.spawn(async move {
             let response = client.get(&url, "/members", limit).await;
@@ -262,11 +292,11 @@ fn request_info(
 /// Decodes the response to `GET /members`.
 pub(super) fn read(url: &str, response: &Response) -> Result<ClusterInfo, InfoError> {
     let data = response.headers.get(peer::DATA).cloned();
-    let is_older = peer::is_older_response(&response.headers);
+    let has_other_protocol = peer::has_other_protocol(&response.headers);
     if response.status != 200 {
         // Only Quorate names a reason: a proxy whose member is down does not.
-        if is_older && Reason::of_headers(&response.headers).is_some() {
-            return Err(InfoError::OlderProtocol);
+        if has_other_protocol && Reason::of_headers(&response.headers).is_some() {
+            return Err(InfoError::OtherProtocol);
         }
         return Err(InfoError::Status { status: response.status, has_data: data.is_some() });
     }
@@ -281,7 +311,14 @@ pub(super) fn read(url: &str, response: &Response) -> Result<ClusterInfo, InfoEr
         return Err(InfoError::NoMembers);
     }
     members.sort_by_key(|one| one.id);
-    Ok(ClusterInfo { url: url.to_owned(), cluster_id, members, is_etcd: false, is_older, data })
+    Ok(ClusterInfo {
+        url: url.to_owned(),
+        cluster_id,
+        members,
+        is_etcd: false,
+        has_other_protocol,
+        data,
+    })
 }
 
 fn read_member(value: &Value) -> Option<MemberInfo> {

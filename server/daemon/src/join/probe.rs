@@ -12,7 +12,7 @@ use quorate_api::join::STATUS;
 use quorate_member::join::{JoinSettings, Probe, ServerStatus};
 use quorate_net::tls::Tls;
 use quorate_net::{Url, dns};
-use quorate_node::peer::is_older_response;
+use quorate_node::peer::has_other_protocol;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -36,8 +36,8 @@ pub(crate) enum PostError {
     #[error("HTTP status {status}")]
     Status {
         status: u16,
-        /// The server runs an older build, provided that it has proved the join secret.
-        is_older: bool,
+        /// See [`has_other_protocol`]. A server that has proved the join secret runs Quorate.
+        has_other_protocol: bool,
     },
     #[error(transparent)]
     Invalid(Box<dyn Error + Send + Sync>),
@@ -143,7 +143,7 @@ pub(crate) async fn post(
         Ok(response) if response.status == 200 => Ok(response.body),
         Ok(response) => Err(PostError::Status {
             status: response.status,
-            is_older: is_older_response(&response.headers),
+            has_other_protocol: has_other_protocol(&response.headers),
         }),
         Err(error) => Err(PostError::Request(error)),
     }

@@ -170,8 +170,8 @@ impl WaitingServer {
         }
         let mut failures = Vec::new();
         for (url, reason) in &round.failures {
-            if matches!(reason, PostError::Status { is_older: true, .. }) {
-                self.joiner().note_older_server(url);
+            if matches!(reason, PostError::Status { has_other_protocol: true, .. }) {
+                self.joiner().note_other_protocol(url);
             } else {
                 failures.push(format!("{url}: {reason}"));
             }
@@ -201,12 +201,6 @@ impl Waiting for WaitingServer {
         let mut joiner = self.joiner.is_some().then(|| self.joiner())?;
         joiner.note_caller(self.now(), caller);
         Some(joiner.status())
-    }
-
-    fn note_older_caller(&self, caller: &ServerStatus) {
-        if self.is_joining() {
-            caller.peer_urls.iter().for_each(|url| self.joiner().note_older_server(url));
-        }
     }
 
     fn fork(&self) -> Option<LastWrite> {

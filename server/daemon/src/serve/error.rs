@@ -6,6 +6,7 @@ use quorate_net::tls::TlsError;
 use quorate_node::OpenError;
 
 use crate::bootstrap::BootError;
+use crate::convert::ConvertError;
 use crate::exposure::OpenPort;
 use crate::join::JoinError;
 use crate::layout::LayoutError;
@@ -36,6 +37,9 @@ pub enum ServeError {
     /// The data directory cannot be used, or not be taken over from etcd.
     #[error(transparent)]
     Layout(#[from] LayoutError),
+    /// The data directory has an earlier format, and was not converted.
+    #[error(transparent)]
+    Convert(#[from] ConvertError),
     /// The member did not start.
     #[error(transparent)]
     Open(#[from] OpenError),
@@ -72,7 +76,8 @@ impl ServeError {
             // A retry would act as soon as the other members have an outage.
             Self::Force(_) => 3,
             // No retry can succeed.
-            Self::Open(OpenError::Outdated(..) | OpenError::Log(LogError::Older { .. })) => 3,
+            Self::Open(OpenError::Outdated(..)) => 3,
+            Self::Convert(error) if error.is_final() => 3,
             _ => 1,
         }
     }

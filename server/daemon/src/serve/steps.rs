@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_backup::{BackupError, Request};
 use quorate_backup_io::Location;
-use quorate_log::{Files, Identity};
+use quorate_log::{Files, Identity, LogError};
 use quorate_member::join::{Directory, RestorePoint};
 use quorate_member::startup::{Contents, Event, Exit, FORCE_MARKER, Intent, Obstacle, Plan, Step};
 use quorate_net::tls::Tls;
@@ -18,9 +18,10 @@ use tokio::task::JoinSet;
 
 use super::error::ServeError;
 use super::ports::{Listeners, Ports};
-use super::{Server, open};
+use super::{Server, load_tls, open};
 use crate::bootstrap::{self, BootError};
 use crate::config::{ClusterState, InitialCluster, Record};
+use crate::convert;
 use crate::exposure;
 use crate::join::{self, WaitingServer, blocking};
 use crate::layout::Takeover;
@@ -91,7 +92,12 @@ impl Server<'_> {
             Step::Lock | Step::Run => unreachable!("these end the attempt"),
             Step::Exit(exit) => return Err(self.exit_error(exit)),
             Step::Import => attempt.takeover.import().map(|()| Event::Done)?,
-            Step::Inspect => Event::Inspected(self.inspect(attempt)?),
+            Step::Inspect => match self.inspect(attempt) {
+                Err(ServeError::Open(OpenError::Log(LogError::Older { .. }))) => {
+                    return self.convert(attempt).await;
+                }
+                contents => Event::Inspected(contents?),
+            },
             Step::Force => return self.force(attempt).await,
             Step::FindPeers => Event::FoundPeers(self.may_have_peers(attempt.dir())),
             Step::Fence(fence) => {
@@ -157,6 +163,7 @@ impl Server<'_> {
         self.read_location_use();
         if self.local.is_none() {
             aside::discard_leftovers(&self.config.member.data_dir);
+            self.rename_old_folders();
             Record::save(&self.config);
             let restarts = Some(self.restarts.0.clone());
             let local = LocalServer::new((*self.config).clone(), tls.clone(), restarts);
@@ -167,6 +174,27 @@ impl Server<'_> {
         attempt.dir = Some(dir);
         attempt.tls = tls;
         Ok(contents)
+    }
+
+    /// Converts a directory of an earlier format, and inspects it again.
+    async fn convert(&mut self, attempt: &mut Attempt) -> Result<Option<Event>, ServeError> {
+        let tls = load_tls(&self.config, &self.data_dir)?;
+        tokio::select! {
+            converted = convert::run(&self.config.member, &tls) => converted?,
+            () = &mut self.stop => return Ok(None),
+        }
+        Ok(Some(Event::Inspected(self.inspect(attempt)?)))
+    }
+
+    fn rename_old_folders(&self) {
+        match convert::rename_old_folders(&self.config.member.data_dir) {
+            Ok(folders) if folders.is_empty() => {}
+            Ok(folders) => tracing::warn!(
+                ?folders,
+                "renamed the folders of earlier members: a rescue cannot read their format"
+            ),
+            Err(error) => tracing::warn!(%error, "cannot rename the folder of an earlier member"),
+        }
     }
 
     fn read_location_use(&mut self) {

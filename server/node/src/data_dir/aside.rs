@@ -17,8 +17,8 @@ use quorate_member::join::AGREEMENT_FILE;
 use rustix::io::Errno;
 
 use super::{
-    ETCD_MARKER, IDENTITY, MOVED, UNFINISHED, exists, file_kind, is_data_file, is_member_file,
-    list_moved, put_in_place, sync,
+    CONVERTING, ETCD_MARKER, IDENTITY, MOVED, UNFINISHED, exists, file_kind, had_member,
+    is_data_file, is_member_file, list_moved, put_in_place, sync,
 };
 use crate::disk::FsDisk;
 
@@ -61,7 +61,7 @@ pub fn is_begun(path: &Path) -> io::Result<bool> {
             return Ok(true);
         }
     }
-    Ok(!list_moved(path)?.is_empty())
+    had_member(path)
 }
 
 /// Whether a move has begun, and is not finished.
@@ -142,9 +142,9 @@ pub fn finish_interrupted(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes the partial files of a rescue or a copy. Neither may be in progress.
+/// Removes the partial files of a rescue, a copy or a conversion. None may be in progress.
 pub fn discard_leftovers(path: &Path) {
-    for leftover in [NEW, COPY] {
+    for leftover in [NEW, COPY, CONVERTING] {
         let _ = fs::remove_dir_all(path.join(leftover));
     }
 }

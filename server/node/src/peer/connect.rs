@@ -48,8 +48,6 @@ pub(crate) enum LinkError {
         "the peer is not a Quorate member; etcd and Quorate cannot be members of the same cluster"
     )]
     NotQuorate,
-    #[error("{}", PeerRefusal::OlderProtocol)]
-    OlderProtocol,
     /// It refused the connection, with this reason.
     #[error("the peer rejected the connection: {text}")]
     Refused { status: u16, text: String },
@@ -86,7 +84,6 @@ impl LinkError {
                 (false, "its address does not resolve or has no route: check DNS and its peer URL")
             }
             Self::TimedOut => (false, "connections time out: check its host and the network"),
-            Self::OlderProtocol => (true, "it runs an older build of Quorate: see the log"),
             Self::OtherCluster(..) => (true, "it belongs to another cluster"),
             Self::Refused { status: 412, .. }
             | Self::WrongMember(PeerRefusal::WrongMember { .. }) => {
@@ -106,7 +103,6 @@ impl LinkError {
             Self::Io(error) => error.kind() == io::ErrorKind::ConnectionRefused,
             Self::NoAddress | Self::TimedOut | Self::Http(_) => false,
             Self::NotQuorate
-            | Self::OlderProtocol
             | Self::Refused { .. }
             | Self::WrongMember(_)
             | Self::OtherCluster(..) => true,
@@ -157,14 +153,6 @@ pub async fn is_etcd(tls: &Arc<Tls>, url: &str, timeout: Duration) -> bool {
         Ok::<_, LinkError>(is_ok && body.starts_with(br#"{"OK":true"#))
     };
     matches!(tokio::time::timeout(timeout, probe).await, Ok(Ok(true)))
-}
-
-/// Whether an older build runs a member at `url`, provided that etcd does not.
-async fn is_older_member(tls: &Arc<Tls>, url: &Url) -> Result<bool, LinkError> {
-    let request = Request::get("/members").header(HOST, url.authority());
-    let request = request.body(Empty::new()).map_err(invalid)?;
-    let response = open(tls, url).await?.send_request(request).await?;
-    Ok(hello::names_cluster(response.headers()) && hello::is_older_response(response.headers()))
 }
 
 /// Asks the member at `url` whether its cluster has a leader.
@@ -286,13 +274,6 @@ async fn exchange_hellos(
     // Members serve this path, so some other server has answered.
     if response.status() == StatusCode::NOT_FOUND {
         return Err(LinkError::NotQuorate);
-    }
-    // An older build refuses the hello as invalid, but a proxy may respond in the same way.
-    if response.status() == StatusCode::BAD_REQUEST
-        && hello::is_older_response(response.headers())
-        && is_older_member(peers.tls(), url).await.unwrap_or(false)
-    {
-        return Err(LinkError::OlderProtocol);
     }
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         let status = response.status().as_u16();

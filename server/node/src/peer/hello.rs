@@ -5,9 +5,7 @@
 
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 use quorate_member::EntryId;
-use quorate_member::handshake::{
-    Hello, Lineage, PROTOCOL, PeerRefusal, RescueProof, check_protocol,
-};
+use quorate_member::handshake::{Hello, Lineage, PROTOCOL, RescueProof};
 use quorate_proto::inspect::LastWrite;
 use quorate_store::{StorageId, TimelineId};
 
@@ -59,15 +57,10 @@ pub fn write_protocol(headers: &mut HeaderMap) {
     headers.insert(RESPONSE_PROTOCOL, HeaderValue::from_static(PROTOCOL));
 }
 
-/// Whether a response is from an older build, provided that it is from a Quorate server.
-pub fn is_older_response(headers: &HeaderMap) -> bool {
-    let theirs = headers.get(RESPONSE_PROTOCOL).and_then(|value| value.to_str().ok());
-    check_protocol(theirs) == Err(PeerRefusal::OlderProtocol)
-}
-
-/// Whether a response to `GET /members` is from etcd or Quorate, and not from a proxy.
-pub(super) fn names_cluster(headers: &HeaderMap) -> bool {
-    headers.contains_key(CLUSTER)
+/// Whether a response does not name this server's protocol (HANDSHAKE-7). That is also true of
+/// etcd and of proxies.
+pub fn has_other_protocol(headers: &HeaderMap) -> bool {
+    headers.get(RESPONSE_PROTOCOL).is_none_or(|protocol| protocol != PROTOCOL)
 }
 
 /// Writes a hello to the headers of a request or a response.
@@ -128,11 +121,6 @@ pub(super) fn read(headers: &HeaderMap) -> Option<Hello> {
         lineage: Lineage::decode(headers.get(LINEAGE)?.to_str().ok()?)?,
         timeline: read_timeline(headers),
     })
-}
-
-/// The sender of a hello that may be incomplete.
-pub(super) fn read_member(headers: &HeaderMap) -> Option<u64> {
-    u64::from_str_radix(headers.get(MEMBER)?.to_str().ok()?, 16).ok()
 }
 
 /// Writes the sender's cluster and last write to a hello or a refusal, for the operator of a peer

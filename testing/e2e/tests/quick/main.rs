@@ -6,6 +6,7 @@ mod backup;
 mod bad_input;
 mod check;
 mod conformance;
+mod conversion;
 mod damage;
 mod defrag;
 mod deletions;
@@ -21,7 +22,6 @@ mod join;
 #[cfg(target_os = "linux")]
 mod no_fsync;
 mod older_backup;
-mod older_directory;
 mod older_peer;
 #[cfg(target_os = "linux")]
 mod pasted;

@@ -248,7 +248,6 @@ impl Site {
 fn name(refusal: &PeerRefusal) -> &'static str {
     match refusal {
         PeerRefusal::InvalidHello | PeerRefusal::NoUpgrade => "refuses an invalid hello",
-        PeerRefusal::OlderProtocol => "refuses an older protocol",
         PeerRefusal::Cluster { .. } => "refuses another cluster",
         PeerRefusal::Lineage { .. } => "refuses another lineage",
         PeerRefusal::Timeline { .. } => "refuses another timeline",
