@@ -14,8 +14,11 @@ use serde_json::json;
 
 /// The name and the CRC-64/NVME of each sample, oldest first. Never change a line: if a sample no
 /// longer opens, the data of users does not either.
-const SAMPLES: &[(&str, u64)] =
-    &[("66da0ce8", 0x4104_33e2_930e_bb04), ("377386695", 0x04c0_fb0e_9ca9_c1ff)];
+const SAMPLES: &[(&str, u64)] = &[
+    ("a7e519f6", 0x98e9_6270_483f_ca4c),
+    ("66da0ce8", 0x4104_33e2_930e_bb04),
+    ("377386695", 0x04c0_fb0e_9ca9_c1ff),
+];
 
 #[test]
 fn no_sample_has_changed() {
@@ -26,6 +29,11 @@ fn no_sample_has_changed() {
         files.retain(|file| *file != archive(name));
     }
     assert!(files.is_empty(), "add these to SAMPLES: {files:?}");
+}
+
+#[test]
+fn the_snapshot_of_a7e519f6_is_restored() {
+    check_snapshot("a7e519f6");
 }
 
 #[test]
