@@ -1,10 +1,17 @@
 #!/usr/bin/env bash
-# Packs the programs in a directory as a tarball, .deb, .rpm and container images: pack.sh PROGRAMS
-# VERSION TARGET
+# Packs the programs in a directory as a tarball, .deb, .rpm and container images: pack.sh [--deb]
+# PROGRAMS VERSION TARGET
+#
+# With --deb, it packs only the tarball and the .deb files, which need no further tools.
 #
 # `cargo xtask dist` builds the programs, installs the tools that this needs, and calls it.
 set -euo pipefail
 umask 022
+only_deb=false
+if [ "${1-}" = --deb ]; then
+    only_deb=true
+    shift
+fi
 programs=$(realpath "$1") target=$(realpath "$3")
 # Package managers sort 1.0~rc before 1.0.
 version=${2//-/\~}
@@ -60,6 +67,9 @@ ln -s quorate "$work/quorate-etcd/usr/bin/etcd"
 ln -s quorate "$work/quorate-etcd/usr/bin/etcdutl"
 ln -s quoratectl "$work/quorate-etcd/usr/bin/etcdctl"
 deb quorate-etcd
+if $only_deb; then
+    exit
+fi
 
 rpmbuild -bb --quiet --define "_topdir $work/rpm" --define "_rpmdir $target" --define "version $version" \
     --define "root $root" quorate.spec

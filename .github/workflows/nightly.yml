@@ -23,7 +23,8 @@ jobs:
           - >-
             interop --skip pods::compose --skip pods::events --skip pods::features
             --skip pods::kubeadm --skip pods::repairs
-          - packages
+          # `nightly` runs the tests that start from the last release.
+          - "packages packages::"
           - power --cuts 1000
           - soak sim --minutes 60
           - soak fuzz --minutes 30

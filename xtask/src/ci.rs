@@ -22,7 +22,7 @@ use crate::{arm64, book, explore, fuzz, mac, races, setup, tiers};
 
 type Step = (&'static str, fn(&Ci) -> Result<()>);
 
-const STEPS: [Step; 24] = [
+const STEPS: [Step; 25] = [
     ("setup", |_| setup::install(&NEEDS)),
     ("format", |_| format()),
     ("test", |ci| test(&ci.test_command)),
@@ -39,6 +39,7 @@ const STEPS: [Step; 24] = [
     ("calls", |_| fail_system_calls()),
     ("sandbox", |_| sandbox()),
     ("interop", |_| interop()),
+    ("upgrade", |_| upgrade()),
     ("power", |_| tiers::cut_power(&[])),
     ("arm64", |_| arm64::test()),
     ("portable", |_| mac::test_portable()),
@@ -67,7 +68,7 @@ const NIGHTLY: Phases = [
     &[Lane::foreground(&["build"])],
     &[
         Lane::foreground(&[
-            "bench", "e2e", "calls", "sandbox", "interop", "power", "arm64", "portable",
+            "bench", "e2e", "calls", "sandbox", "interop", "upgrade", "power", "arm64", "portable",
         ]),
         Lane::background(&["seeds", "explore", "fuzz", "races", "mac"]),
     ],
@@ -133,6 +134,9 @@ const INTEROP: [&str; 14] = [
     "systems::trial",
     "tls::",
 ];
+
+/// The tests in `release` that start from the last release.
+const UPGRADE: [&str; 2] = ["upgrade::", "released_guide::"];
 
 #[derive(clap::Args, Default)]
 pub(crate) struct Ci {
@@ -311,4 +315,12 @@ fn interop() -> Result<()> {
     setup::install(&NEEDS)?;
     setup::install(&[needs::MINIO, needs::NODE, needs::PYTEST, needs::SEAWEEDFS])?;
     run(tiers::command("interop", &build_release()?).args(INTEROP))
+}
+
+/// Builds the last release, upgrades from it, and runs the commands of its guide.
+fn upgrade() -> Result<()> {
+    setup::install(&[needs::CONTAINERS, needs::IP, needs::RELEASE])?;
+    let mut tests = tiers::command("release", &build_release()?);
+    // The output says which upgrade steps were applied.
+    run(tests.args(UPGRADE).args(["--test-threads=1", "--nocapture"]))
 }

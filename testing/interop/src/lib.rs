@@ -4,7 +4,7 @@
 //! restrictions of its unit. All share one installation. What they write is in memory, and lost
 //! when they stop, except in `/mnt/backup`, which they share.
 
-use std::fs;
+use std::fs::{self, File};
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -20,6 +20,7 @@ use quorate_testkit::{Process, ProcessGroup, Signal, scratch, try_wait_for};
 use tempfile::TempDir;
 
 const BOOT_LIMIT: Duration = Duration::from_secs(60);
+const LOCK_FILE: &str = "/run/quorate-systems.lock";
 
 /// Installs Debian in a directory. Root may log in from one system to another, and exported
 /// variables are kept for later commands.
@@ -47,18 +48,23 @@ pub struct Installation {
     binds: Vec<String>,
     /// `/mnt/backup` in all systems, as if it were mounted over NFS.
     shared: TempDir,
+    /// Locked, because the names of systems and of their control groups are the machine's.
+    _lock: File,
 }
 
 impl Installation {
-    /// Begins to install. This takes half a minute, in which the packages can be built.
+    /// Begins to install. This takes half a minute, in which the packages can be built. Waits
+    /// while another installation exists.
     pub fn start() -> Self {
         needs([CONTAINERS]);
         needs_root();
+        let lock = File::create(LOCK_FILE).expect("root may create the lock file");
+        lock.lock().expect("the file can be locked");
         let dir = scratch();
         let shared = scratch();
         let process =
             Process::spawn(Command::new("sh").args(["-ec", INSTALL, "sh"]).arg(dir.path()));
-        Self { process, dir, binds: Vec::new(), shared }
+        Self { process, dir, binds: Vec::new(), shared, _lock: lock }
     }
 
     /// Waits until Debian is installed. `binds` are directories of this machine, with their paths
@@ -69,6 +75,12 @@ impl Installation {
         let binds = binds.map(|(from, to)| format!("--bind-ro={}:{to}", from.display()));
         self.binds = binds.collect();
         self.binds.push(format!("--bind={}:/mnt/backup", self.shared.path().display()));
+    }
+
+    /// Empties `/mnt/backup`, for another cluster with the same backup location.
+    pub fn clear_shared_storage(&self) -> Result<()> {
+        let mut find = Command::new("find");
+        output(find.arg(self.shared.path()).args(["-mindepth", "1", "-delete"])).map(drop)
     }
 }
 
@@ -153,11 +165,16 @@ impl System {
         for args in [
             &["--net", "ip", "address", "add", &address, "dev", "host0"][..],
             &["--net", "ip", "link", "set", "host0", "up"],
-            &["--all", "sh", "-c", "ln -s /packages/quorate* /root"],
         ] {
             output(&mut enter(&self.init, args))?;
         }
-        Ok(())
+        self.run("ln -s /packages/quorate* /root")
+    }
+
+    /// Runs a shell script as root, which must succeed.
+    pub fn run(&self, script: &str) -> Result<()> {
+        let mut enter = Command::new("nsenter");
+        output(enter.args(["--all", "--target", &self.init, "sh", "-ec", script])).map(drop)
     }
 
     /// Calls `work` with a shell of root in a directory.

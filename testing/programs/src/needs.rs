@@ -40,7 +40,7 @@ enum Source {
     Crate(&'static str),
     /// A package with the built tests of the crate etcd-client. The path is its directory.
     EtcdClient,
-    /// The server of the newest release. The path is the program.
+    /// The programs of the newest release. The path is `quorate`, and `quoratectl` is beside it.
     Release,
     /// rustup's `llvm-profdata` and `llvm-cov`, which match the compiler's version of LLVM. The
     /// path is their directory.
@@ -196,7 +196,10 @@ impl Need {
             RustTarget(target) => return toolchain_dir(target),
             Conda(_) | Python(..) | Crate(_) => "bin",
             Npm(_) => "node_modules",
-            Release => "quorate",
+            Release => match std::env::var_os(released::PROGRAMS_VARIABLE) {
+                Some(dir) => return Some(workspace::root().join(dir).join("quorate")),
+                None => "quorate",
+            },
             Unpacked(_) | EtcdClient => "",
         };
         let receipt = fs::read_to_string(self.dir().join(RECEIPT)).ok()?;
@@ -232,7 +235,7 @@ impl Need {
             Npm(dir) => read(dir, "package-lock.json")?,
             Crate(name) => name.to_owned(),
             EtcdClient => read(ETCD_CLIENT_PACKAGE, "Cargo.lock")?,
-            Release => released::newest().commit.to_owned(),
+            Release => format!("quorate and quoratectl of {}", released::newest().commit),
         })
     }
 

@@ -1,4 +1,4 @@
-//! The server of the newest release, built from the repository's history.
+//! The programs and the pages of the newest release, from the repository's history.
 
 use std::fs;
 use std::path::Path;
@@ -6,7 +6,12 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use crate::{cargo, git, run};
+use crate::{cargo, git, output, run};
+
+/// If this variable names a directory, the release's programs are taken from there, and not built.
+pub const PROGRAMS_VARIABLE: &str = "QUORATE_RELEASED_PROGRAMS";
+
+const NO_SOURCE: &str = "the release's source is not in this clone: run `git fetch --unshallow`";
 
 /// A line of `testdata/releases.txt`.
 #[derive(Clone, Copy, Debug)]
@@ -25,18 +30,29 @@ pub fn newest() -> Release {
     Release { version, commit }
 }
 
-/// Builds it without optimisation, as `quorate` in `dir`.
+/// Returns a file of the newest release. `path` is relative to the repository's root.
+///
+/// # Errors
+/// If the clone lacks the commit, or the commit lacks the file.
+pub fn read(path: &str) -> Result<String> {
+    let commit = newest().commit;
+    output(&mut git(&["cat-file", "-e", commit])).context(NO_SOURCE)?;
+    output(&mut git(&["show", &format!("{commit}:{path}")]))
+}
+
+/// Builds `quorate` and `quoratectl` without optimisation, and puts them into `dir`.
 pub(crate) fn build(dir: &Path) -> Result<()> {
     let release = newest();
     let source = dir.join("source");
     fs::create_dir(&source)?;
     let archive = source.join("source.tar");
-    run(git(&["archive", release.commit, "--output"]).arg(&archive))
-        .context("the release's source is not in this clone: run `git fetch --unshallow`")?;
+    run(git(&["archive", release.commit, "--output"]).arg(&archive)).context(NO_SOURCE)?;
     run(Command::new("tar").arg("-xf").arg(&archive).current_dir(&source))?;
     let mut build = cargo(&["build", "--package=quorate", "--target-dir=target"]);
     build.envs([("CARGO_PROFILE_DEV_DEBUG", "false"), ("CARGO_INCREMENTAL", "0")]);
     run(build.current_dir(&source))?;
-    fs::rename(source.join("target/debug/quorate"), dir.join("quorate"))?;
+    for program in ["quorate", "quoratectl"] {
+        fs::rename(source.join("target/debug").join(program), dir.join(program))?;
+    }
     Ok(fs::remove_dir_all(source)?)
 }

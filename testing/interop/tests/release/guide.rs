@@ -3,23 +3,22 @@
 //! The word before `$` names the system on which a command is typed: m1 to m4, or all for the three
 //! members. Without a word, it is a single server, m5.
 
-use std::fs;
 use std::time::Instant;
 
 use anyhow::{Context, Result};
 
 use quorate_interop::{Installation, System, cluster};
-use quorate_programs::workspace::root;
 use quorate_testkit::golden::pages::{PageRunner, console_blocks};
 
 /// A page, which of its commands run, and what happens before them without the user.
-type Step = (&'static str, Part, &'static str);
+pub(crate) type Step = (&'static str, Part, &'static str);
 
-const FIRST_MEMBERS: [&str; 3] = ["m1", "m2", "m3"];
-const MEMBERS_AFTER_REPLACEMENT: [&str; 3] = ["m1", "m2", "m4"];
+pub(crate) const FIRST_MEMBERS: [&str; 3] = ["m1", "m2", "m3"];
+pub(crate) const MEMBERS_AFTER_REPLACEMENT: [&str; 3] = ["m1", "m2", "m4"];
 
 /// The journey of a cluster from `quorate init`: set up, migrate and use.
-const JOURNEY_START: [Step; 1] = [("cluster", Part::Before("## Replace a machine"), REMOTE_ETCD)];
+pub(crate) const JOURNEY_START: [Step; 1] =
+    [("cluster", Part::Before("## Replace a machine"), REMOTE_ETCD)];
 /// It continues: replace a machine, undo, restore and upgrade. Then come the pages that it links.
 const JOURNEY_END: [Step; 5] = [
     ("cluster", Part::From("## Replace a machine"), INSTALL_CHECKS_AND_LOSS),
@@ -48,9 +47,11 @@ const PAGES: [Step; 13] = [
 
 /// Selects commands, for a page whose parts run at different times.
 #[derive(Clone, Copy)]
-enum Part {
+pub(crate) enum Part {
     All,
     SingleServer,
+    /// The single server's commands before this heading.
+    SingleServerBefore(&'static str),
     Cluster,
     /// The cluster's commands before this heading.
     Before(&'static str),
@@ -66,7 +67,7 @@ impl Part {
         let split = |heading: &str| text.split_once(heading).context(format!("no {heading}"));
         Ok(match self {
             Self::All | Self::SingleServer | Self::Cluster => text,
-            Self::Before(heading) => split(heading)?.0,
+            Self::Before(heading) | Self::SingleServerBefore(heading) => split(heading)?.0,
             Self::Between(start, end) => Self::Before(end).sections(split(start)?.1)?,
             Self::From(heading) => split(heading)?.1,
         })
@@ -76,7 +77,7 @@ impl Part {
     fn includes(self, names: &str) -> bool {
         match self {
             Self::All | Self::From(_) => true,
-            Self::SingleServer => names.is_empty(),
+            Self::SingleServer | Self::SingleServerBefore(_) => names.is_empty(),
             Self::Cluster | Self::Before(_) | Self::Between(..) => !names.is_empty(),
         }
     }
@@ -92,7 +93,7 @@ OK";
 
 /// `install.sh` keeps secrets private, and names what it does not replace. It refuses a machine
 /// with another member's files, or without the shared storage. m3 ends up stopped and empty.
-const INSTALL_CHECKS_AND_LOSS: &str = "\
+pub(crate) const INSTALL_CHECKS_AND_LOSS: &str = "\
 m2$ stat -c '%a %U %n' /etc/default/quorate /etc/quorate/*
 600 root /etc/default/quorate
 400 quorate /etc/quorate/backup.key
@@ -144,47 +145,64 @@ m2$ systemctl stop quorate
 m4$ systemctl stop quorate
 m1$ sleep 5";
 
-/// Returns the number of commands, and how many outputs differ from the documented ones.
-pub(crate) fn run(installation: &Installation) -> Result<(usize, usize)> {
-    let mut runs = Vec::new();
-    let systems = cluster(installation, 5)?;
-    runs.push(run_pages(&systems, FIRST_MEMBERS, &JOURNEY_START)?);
-    runs.push(run_pages(&systems, MEMBERS_AFTER_REPLACEMENT, &JOURNEY_END)?);
-    drop(systems);
-    // The commands without a system's name are for Helm, and `pods::` runs them.
-    let many_clusters = [("many-clusters", Part::Cluster, "")];
-    runs.push(run_pages(&cluster(installation, 3)?, FIRST_MEMBERS, &many_clusters)?);
-    runs.push(run_pages(&cluster(installation, 5)?, FIRST_MEMBERS, &PAGES)?);
-    let commands = runs.iter().map(|(commands, _)| commands).sum();
-    let differences = runs.iter().map(|(_, differences)| differences).sum();
-    Ok((commands, differences))
+/// Follows pages of the guide, and counts the results.
+pub(crate) struct Guide {
+    /// Returns the page with this path.
+    read: fn(&str) -> Result<String>,
+    /// Commands so far.
+    pub(crate) commands: usize,
+    /// Commands whose output was not the documented one.
+    pub(crate) differences: usize,
 }
 
-/// Like [`run`], for some pages. The prompt `all$` selects the systems in `members`.
-fn run_pages(systems: &[System], members: [&str; 3], steps: &[Step]) -> Result<(usize, usize)> {
-    let (mut commands, mut differences) = (0, 0);
-    for &(page, part, before) in steps {
-        let page = format!("docs/guide/{page}.md");
-        let text = fs::read_to_string(root().join(&page)).context(page.clone())?;
-        let (mut runner, began) = (PageRunner::new(&page), Instant::now());
-        let mut blocks = console_blocks(&page, part.sections(&text).context(page.clone())?)?;
-        blocks.insert(0, before.to_owned());
-        let page_scripts = blocks.iter().flat_map(|block| scripts(block));
-        for (names, script) in page_scripts.filter(|(names, _)| part.includes(names)) {
-            let named = systems.iter().filter(|system| match names {
-                "all" => members.contains(&&*system.name),
-                "" => system.name == "m5",
-                name => system.name == name,
-            });
-            for system in named {
-                system.with_shell("/root", |shell| runner.run(&script, shell))?;
-            }
-        }
-        println!("{page} took {:.1?}", began.elapsed());
-        commands += runner.commands;
-        differences += runner.differences;
+impl Guide {
+    pub(crate) fn new(read: fn(&str) -> Result<String>) -> Self {
+        Self { read, commands: 0, differences: 0 }
     }
-    Ok((commands, differences))
+
+    /// Follows the pages about clusters. Each cluster gets new systems.
+    pub(crate) fn follow_on_new_systems(&mut self, installation: &Installation) -> Result<()> {
+        let systems = cluster(installation, 5)?;
+        self.follow(&systems, &FIRST_MEMBERS, &JOURNEY_START)?;
+        self.follow(&systems, &MEMBERS_AFTER_REPLACEMENT, &JOURNEY_END)?;
+        drop(systems);
+        // The commands without a system's name are for Helm, and `pods::` runs them.
+        let many_clusters = [("many-clusters", Part::Cluster, "")];
+        self.follow(&cluster(installation, 3)?, &FIRST_MEMBERS, &many_clusters)?;
+        self.follow(&cluster(installation, 5)?, &FIRST_MEMBERS, &PAGES)
+    }
+
+    /// Follows some pages. The prompt `all$` selects the systems in `members`.
+    pub(crate) fn follow(
+        &mut self,
+        systems: &[System],
+        members: &[&str],
+        steps: &[Step],
+    ) -> Result<()> {
+        for &(page, part, before) in steps {
+            let page = format!("docs/guide/{page}.md");
+            let text = (self.read)(&page).context(page.clone())?;
+            let mut runner = PageRunner::new(&page);
+            let began = Instant::now();
+            let mut blocks = console_blocks(&page, part.sections(&text).context(page.clone())?)?;
+            blocks.insert(0, before.to_owned());
+            let page_scripts = blocks.iter().flat_map(|block| scripts(block));
+            for (names, script) in page_scripts.filter(|(names, _)| part.includes(names)) {
+                let named = systems.iter().filter(|system| match names {
+                    "all" => members.contains(&&*system.name),
+                    "" => system.name == "m5",
+                    name => system.name == name,
+                });
+                for system in named {
+                    system.with_shell("/root", |shell| runner.run(&script, shell))?;
+                }
+            }
+            println!("{page} took {:.1?}", began.elapsed());
+            self.commands += runner.commands;
+            self.differences += runner.differences;
+        }
+        Ok(())
+    }
 }
 
 /// The commands of a block with their output, and the name before each `$`.

@@ -16,7 +16,7 @@ use quorate_testkit::golden::Shell;
 use quorate_testkit::golden::pages::run_all;
 use quorate_testkit::{ProcessGroup, scratch, server};
 
-use crate::guide;
+use crate::guide::Guide;
 use crate::upgrade::released_server;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -65,7 +65,7 @@ fn the_packages_are_installed_upgraded_and_removed_as_the_guide_says() -> Result
     let dir = scratch.path();
     let packages = &match std::env::var_os("QUORATE_PACKAGES") {
         Some(packages) => root().join(packages),
-        None => pack(&dir.join("packages"))?,
+        None => pack(&dir.join("packages"), &[])?,
     };
     let old = repack(packages, dir, "0.0.9", Some(&released_server()))?;
     let page = fs::read_to_string(root().join(PAGE))?;
@@ -87,7 +87,9 @@ fn the_packages_are_installed_upgraded_and_removed_as_the_guide_says() -> Result
         run_podman(&system, dir, packages, containers)?,
     ];
     drop(system);
-    runs.push(guide::run(&installation)?);
+    let mut guide = Guide::new(|page| Ok(fs::read_to_string(root().join(page))?));
+    guide.follow_on_new_systems(&installation)?;
+    runs.push((guide.commands, guide.differences));
     let commands: usize = runs.iter().map(|(commands, _)| commands).sum();
     let differences: usize = runs.iter().map(|(_, differences)| differences).sum();
     ensure!(
@@ -97,16 +99,22 @@ fn the_packages_are_installed_upgraded_and_removed_as_the_guide_says() -> Result
     Ok(())
 }
 
-fn pack(dir: &Path) -> Result<PathBuf> {
+/// Packs the programs under test into a new directory. `flags` are for `pack.sh`.
+pub(crate) fn pack(dir: &Path, flags: &[&str]) -> Result<PathBuf> {
     fs::create_dir(dir)?;
     let mut pack = Command::new(root().join("packaging/pack.sh"));
-    pack.arg(server().with_file_name("")).arg(VERSION).arg(dir);
+    pack.args(flags).arg(server().with_file_name("")).arg(VERSION).arg(dir);
     output(pack.env("DPKG_DEB_COMPRESSOR_TYPE", "none"))?;
     Ok(dir.to_owned())
 }
 
 /// Makes a directory with a package of another version, and of another server if there is one.
-fn repack(packages: &Path, dir: &Path, version: &str, server: Option<&Path>) -> Result<PathBuf> {
+pub(crate) fn repack(
+    packages: &Path,
+    dir: &Path,
+    version: &str,
+    server: Option<&Path>,
+) -> Result<PathBuf> {
     let script = "\
         set -e
         dpkg-deb --raw-extract $1/quorate_*.deb tree
