@@ -170,7 +170,7 @@ def listed_commands(api, *subjects):
 
     def console_agrees():
         page = run("chromium", "--headless", "--no-sandbox", "--disable-gpu", "--no-proxy-server", "--user-data-dir=browser",
-                   "--disable-background-networking", "--virtual-time-budget=3000", "--dump-dom", f"{api.database.urls[1]}/ui/#/deletions")
+                   "--disable-background-networking", "--virtual-time-budget=3000", "--dump-dom", f"{api.database.urls[1]}/ui/#/changes/?deletions")
         return list(map(html.unescape, re.findall("<code>quoratectl recover (.*?)</code>", page))) == commands
 
     wait_for("the same list in the console", console_agrees)

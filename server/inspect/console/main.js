@@ -46,7 +46,6 @@ const MEMBER_PAGE = ["members", "Member", Member];
 function usePlace() {
   const read = () => {
     const [, path, rest] = /^#?\/?([^/]*)\/?(.*)$/s.exec(location.hash);
-    if (path === "deletions") return { path: "changes", rest: "?deletions" };
     return { path, rest };
   };
   const [place, setPlace] = useState(read);

@@ -67,5 +67,6 @@ export function Matches({ text, withValues, selected }) {
     </ul>
     ${!isComplete && !isBusy && html`<p class="note"><button onClick=${more}>Continue search</button></p>`}
     ${isComplete && !rows.length && html`
-      <p class="note">Was it deleted? See <a href="#/deletions">recent deletions</a> or <a href=${keyLink(text)}>this key's versions</a>.</p>`}`;
+      <p class="note">Was it deleted? See <a href="#/changes/?deletions">recent deletions</a> or
+        <a href=${keyLink(text)}>this key's versions</a>.</p>`}`;
 }

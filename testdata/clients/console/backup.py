@@ -47,7 +47,7 @@ def test_a_namespace_is_one_deletion_and_a_failed_txn_is_none(page):
     call("kv/txn", compare=[{"key": kept, "target": "MOD", "mod_revision": 2}], success=[{"request_delete_range": {"key": kept}}])
     call("kv/compaction", revision=wait_for_backup(page))
     page.reload()
-    page.goto(HOME + "#/deletions")
+    page.goto(HOME + "#/changes/?deletions")
     titles = page.locator(".incidents h3")
     expect(titles).to_have_text(["secret/db in blog", "namespace/shop"])
     expect(page.locator(".command code")).to_have_text([
@@ -126,7 +126,7 @@ def test_only_root_sees_the_backup(page):
         log_in(page, "alice")
         expect(page.get_by_role("heading", name="has a leader")).to_be_visible()
         page.screenshot(path=f"{SCREENSHOTS}/overview.png")
-        page.goto(HOME + "#/deletions")
+        page.goto(HOME + "#/changes/?deletions")
         expect(page.get_by_text("No deleted objects found")).to_be_visible()
         expect(page.locator(".notice")).to_contain_text(["has been compacted"] * 2)
 
@@ -135,7 +135,7 @@ def test_recent_deletions_are_listed_while_the_backup_fails(page):
     call("kv/deleterange", key=WEB)
     for path in glob.glob(backup()["url"] + "/*/parts/*"):
         os.truncate(path, 5)
-    page.goto(HOME + "#/deletions")
+    page.goto(HOME + "#/changes/?deletions")
     expect(page.get_by_text("Could not read part of the backup").first).to_be_visible()
     expect(page.locator(".incidents h3")).to_have_text(["deployment/web in shop"])
 

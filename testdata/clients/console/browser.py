@@ -734,7 +734,7 @@ def test_hostile_text_is_shown_and_never_run(page):
         page.wait_for_load_state("networkidle") if name != "Overview" else None
         assert page.locator("img, main script").count() == 0, name
         assert "run" not in page.title(), name
-    page.goto(HOME + "#/deletions")
+    page.goto(HOME + "#/changes/?deletions")
     expect(page.locator(".incidents")).to_contain_text("onerror")
     assert page.locator("img, main script").count() == 0
 

@@ -80,7 +80,7 @@ def test_a_compacted_prefix_delete_is_one_row_and_is_undone_from_the_backup(page
     revision = delete("/staging/")
     put("/later", "1")
     call("kv/compaction", revision=wait_for_backup(page))
-    page.goto(HOME + "#/deletions")
+    page.goto(HOME + "#/changes/?deletions")
     button(page, "deleted 42 keys under /staging/").click()
     page.get_by_text("/staging/7").click()
     expect(page.locator("pre.value")).to_have_text("lost value")
@@ -235,7 +235,7 @@ def test_kubernetes_objects_get_the_recover_command_instead_of_an_undo(page):
     expect(dialog.locator("code")).to_contain_text("quoratectl recover")
     expect(button(dialog, "Undo")).to_have_count(0)
     # No object is left, but the incident is still listed.
-    page.goto(HOME + "#/deletions")
+    page.goto(HOME + "#/changes/?deletions")
     expect(page.locator(".incidents")).to_contain_text("quoratectl recover configmap/a -n shop")
 
 

@@ -211,7 +211,7 @@ impl InitCluster {
         let voters = format!("voters: {0} of {0}", self.servers.len());
         for machine in 0..self.servers.len() {
             wait_until(&voters, || {
-                let output = self.ctl_on(machine, "cluster status");
+                let output = self.ctl_on(machine, "status");
                 output.code == Some(0) && output.text.contains(&voters)
             });
         }

@@ -59,8 +59,6 @@ pub(crate) enum Command {
     Watch(watch::Watch),
     History(history::History),
     Changes(changes::Changes),
-    #[command(hide = true)]
-    Deletions(deletions::Deletions),
     Undo(undo::Undo),
     Recover(recover::Recover),
     Compaction(compaction::Compaction),
@@ -148,7 +146,6 @@ impl Command {
             Self::Watch(watch) => watch.run(context).await,
             Self::History(history) => history.run(context).await,
             Self::Changes(changes) => changes.run(context).await,
-            Self::Deletions(deletions) => deletions.run(context).await,
             Self::Recover(recover) => recover.run(context).await,
             Self::Undo(undo) => undo.run(context).await,
             Self::Compaction(compaction) => compaction.run(context).await,

@@ -41,7 +41,7 @@ pub enum UtilCommand {
         data_dir: PathBuf,
     },
     /// Like `quorate rescue --apply`, but treats all missing members as lost.
-    #[command(alias = "recover", hide = true)]
+    #[command(hide = true)]
     ForceNewCluster {
         /// The server's --data-dir.
         #[arg(long, value_name = "DIR", env = "ETCD_DATA_DIR", hide_env_values = true)]

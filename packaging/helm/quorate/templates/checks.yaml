@@ -63,10 +63,6 @@
 {{- fail "migration.copyUsers copies etcd's root user: set auth.rbac.existingSecret to the Secret with its password" }}
 {{- end }}
 {{- end }}
-{{- /* With --reuse-values, a release keeps the default of an earlier chart, which was 0 or "". */}}
-{{- if or .Values.restore.generation .Values.restore.history }}
-{{- fail "restore.generation and restore.history have been removed: set restore.timeline to an ID that `quorate restore --list` prints" }}
-{{- end }}
 {{- if ne (empty .Values.restore.from) (empty .Values.restore.at) }}
 {{- fail "set restore.from and restore.at together: a backup, and a revision or a time such as 2026-12-24T18:30:00Z" }}
 {{- end }}

@@ -480,8 +480,6 @@ pub const INERT: &[Flag] = &[
     inert("snapshot", Legacy, "", ANCIENT),
     inert("v", Legacy, "", ANCIENT),
     inert("vv", Legacy, "", ANCIENT),
-    inert("replication-delay", Uint, "0",
-        "this setting was removed; the leader replicates every write immediately"),
 ];
 
 /// Defaults of other releases of etcd, which cause no warning either.

@@ -82,7 +82,7 @@ fn deletions_are_the_same_in_the_store_and_the_backup_which_only_root_reads() {
     let began = uninstall(&member);
     member.put("last", "");
 
-    let list = ctl("deletions");
+    let list = ctl("changes --deleted");
     let expected = [
         "Helm release zoo in ops (5 objects)",
         "namespace/shop (2 objects)",
@@ -102,9 +102,9 @@ fn deletions_are_the_same_in_the_store_and_the_backup_which_only_root_reads() {
     ctl(&format!("compaction {}", member.revision()));
     assert_eq!(ctl("changes --deleted"), list);
     assert!(ctl("recover service/web -n shop --at 3").contains("kind: Thing"));
-    assert_eq!(titles(&ctl(&format!("deletions --from-backup={backup}"))), expected);
-    assert_eq!(titles(&ctl("deletions -n shop --since=1d")), expected[1..]);
-    assert_eq!(titles(&ctl("deletions --until=4")), expected[2..]);
+    assert_eq!(titles(&ctl(&format!("changes --deleted --from-backup={backup}"))), expected);
+    assert_eq!(titles(&ctl("changes --deleted -n shop --since=1d")), expected[1..]);
+    assert_eq!(titles(&ctl("changes --deleted --until=4")), expected[2..]);
 
     for line in [
         "user add root:r",
@@ -144,7 +144,7 @@ fn compacted_member() -> Member {
 #[test]
 fn a_member_pages_through_its_backup_after_a_v2_write() {
     let member = compacted_member();
-    assert_eq!(titles(&member.ctl(&["deletions"]).success()), ["secret/web in shop"]);
+    assert_eq!(titles(&member.ctl(&["changes", "--deleted"]).success()), ["secret/web in shop"]);
     let revisions = |list: &Value| -> Vec<i64> {
         list.as_array().into_iter().flatten().map(|item| int(&item["revision"])).collect()
     };
@@ -180,7 +180,7 @@ fn a_search_that_does_not_fit_the_memory_names_the_command_of_the_client() {
     member.wait_ready();
     let command =
         format!("`quoratectl changes --deleted --from-backup {}`", member.path("backup").display());
-    let text = member.ctl(&["deletions", "-n", "shop"]).failure();
+    let text = member.ctl(&["changes", "--deleted", "-n", "shop"]).failure();
     assert!(text.contains("not have enough memory") && text.contains(&command), "{text}");
 }
 
@@ -194,14 +194,16 @@ fn a_namespace_is_listed_despite_too_many_deletions_in_others() {
     };
     create(1_000, "s");
     delete(&member, "secrets/");
-    assert_eq!(titles(&member.ctl(&["deletions"]).success()).len(), 20);
-    let first = member.ctl(&["deletions", "--limit=1"]).success();
+    assert_eq!(titles(&member.ctl(&["changes", "--deleted"]).success()).len(), 20);
+    let first = member.ctl(&["changes", "--deleted", "--limit=1"]).success();
     assert!(titles(&first).len() == 1 && first.contains("older incidents"));
     ('a'..='t').for_each(|letter| create(10, &letter.to_string().repeat(100_000)));
     delete(&member, "secrets/");
-    assert!(member.ctl(&["deletions"]).success().contains("the list is complete only after"));
+    assert!(
+        member.ctl(&["changes", "--deleted"]).success().contains("the list is complete only after")
+    );
     create_and_delete(&member, "secrets/shop/web", ENCRYPTED);
-    let list = member.ctl(&["deletions", "-n", "shop"]).success();
+    let list = member.ctl(&["changes", "--deleted", "-n", "shop"]).success();
     assert_eq!(titles(&list), ["secret/web in shop"]);
 }
 
@@ -222,7 +224,7 @@ fn deletions_are_recovered_from_the_store_while_the_backup_fails() {
     });
     create_and_delete(&member, "configmaps/shop/web", &object(&json!({})));
     wait_for("is failing on");
-    let list = member.ctl(&["deletions"]).success();
+    let list = member.ctl(&["changes", "--deleted"]).success();
     assert!(list.contains("web -n shop --since 3 --apply"), "{list}");
     let manifest = member.ctl(&["recover", "configmap/web", "-n", "shop", "--since=3"]).success();
     assert!(manifest.contains("kind: Thing"), "{manifest}");

@@ -16,16 +16,6 @@ fn an_unreachable_advertised_url_is_not_a_missing_leader() {
 }
 
 #[test]
-fn status_also_works_under_its_old_name() {
-    let [member] = cluster(&[]);
-    member.put("a", "b");
-    for command in [&["status"][..], &["cluster", "status"]] {
-        let text = member.ctl(command).success();
-        assert!(text.contains("voter") && text.contains("  m0 ("), "{text}");
-    }
-}
-
-#[test]
 fn upgrade_check_refuses_an_unknown_version() {
     let [member] = cluster(&[]);
     member.put("a", "b");

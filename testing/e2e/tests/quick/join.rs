@@ -56,7 +56,7 @@ pub(crate) fn wait_complete(servers: &mut [Member]) {
         server.wait_until("a ready voter", || http::is_ready(port));
     }
     wait_until(&expected, || {
-        let output = servers[0].ctl(&["cluster", "status"]);
+        let output = servers[0].ctl(&["status"]);
         output.code == Some(0) && output.text.contains(&expected)
     });
 }
@@ -158,7 +158,7 @@ fn two_empty_servers_form_no_cluster_and_one_command_recovers_the_third() {
     });
     let command = "quorate rescue --data-dir=";
     wait_until("advice in the status", || {
-        servers[2].ctl(&["cluster", "status"]).text.contains("quorate rescue")
+        servers[2].ctl(&["status"]).text.contains("quorate rescue")
     });
     servers[2].process().wait_for_log(command);
     recover(&servers[2]).success();
@@ -416,7 +416,7 @@ fn a_replica_serves_all_requests_without_a_vote_and_ends_watches_when_it_is_cut_
         assert_eq!(replica.get("read").as_deref(), Some(value));
     }
     wait_until("three voters and one replica", || {
-        let Output { code, text } = voters[0].ctl(&["cluster", "status"]);
+        let Output { code, text } = voters[0].ctl(&["status"]);
         let replicas = text.matches("read replica").count();
         code == Some(0) && text.contains("voters: 3 of 3") && replicas == 1
     });

@@ -248,7 +248,7 @@ fn a_compacted_deletion_is_undone_from_the_backup_unless_that_has_a_gap() {
     wait_for_backup(&member);
     compact(&member);
     let row = format!("{mistake}  deleted 42 keys under /config/staging/\n");
-    for command in ["changes", "deletions", "history --prefix /config/", "undo --yes"] {
+    for command in ["changes", "changes --deleted", "history --prefix /config/", "undo --yes"] {
         let text = ctl(&member, command).text;
         assert!(text.contains(&row), "{command}: {text}");
     }
@@ -320,7 +320,7 @@ fn a_user_sees_and_undoes_only_own_keys_and_never_reads_the_backup() {
     let mistake = delete_prefix(&member, "/");
 
     let as_ann = |line: &str| ctl(&member, &format!("--user=ann:a {line}"));
-    for command in ["changes", "deletions", "history --prefix /"] {
+    for command in ["changes", "changes --deleted", "history --prefix /"] {
         let text = as_ann(command).success();
         assert!(text.contains("deleted 3 keys under /\n") && !text.contains("/b/"), "{text}");
     }

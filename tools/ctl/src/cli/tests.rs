@@ -23,12 +23,10 @@ fn version_flag_prints_the_version() {
 }
 
 #[test]
-fn old_names_are_accepted_but_not_listed() {
-    for (parent, name, arguments) in [("cluster", "status", ""), ("snapshot", "restore", "file")] {
-        assert!(parse_line(&format!("{parent} {name} {arguments}")).is_ok());
-        let help = output(&format!("{parent} --help"));
-        assert!(!help.contains(&format!("\n  {name} ")), "{help}");
-    }
+fn snapshot_restore_of_etcdctl_is_accepted_but_not_listed() {
+    assert!(parse_line("snapshot restore file").is_ok());
+    let help = output("snapshot --help");
+    assert!(!help.contains("\n  restore "), "{help}");
 }
 
 #[test]
@@ -56,7 +54,7 @@ fn typo_suggestions_omit_hidden_commands_and_aliases() {
         ("snapshot svae", "'s'"),
         ("s restoer", "'restore'"),
         ("cluster rolout", "'rollout'"),
-        ("--user snapshot cluster stauts", "'status'"),
+        ("--user snapshot cluster rolout", "'rollout'"),
     ] {
         let error = output(line);
         assert!(error.contains("unrecognized subcommand"), "{error}");

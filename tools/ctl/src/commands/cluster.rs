@@ -22,9 +22,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Resize a cluster whose members run with --join.
 #[derive(clap::Subcommand)]
 pub(crate) enum Cluster {
-    /// Same as `quoratectl status`.
-    #[command(hide = true)]
-    Status,
     /// Set the number of voters and wait for the resize to finish.
     ///
     /// Empty servers join one at a time. Scaling down removes the members whose names sort last.
@@ -55,7 +52,6 @@ pub(crate) enum Cluster {
 impl Cluster {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         match self {
-            Self::Status => status(context).await,
             Self::Rollout(rollout) => rollout.run().await,
             Self::Resize { size, before_scaling: true, timeout, .. } => {
                 resize_before_scaling(context, size, timeout).await

@@ -1,6 +1,7 @@
+//! `changes --deleted` as text: the revisions, then the incidents of Kubernetes objects.
+
 use quorate_client::Reason;
 use quorate_client::cli::failure::Failure;
-use quorate_client::cli::time::{MOMENT, moment};
 use quorate_kubernetes::DEFAULT_ROOT;
 use quorate_proto::inspect::{
     DeletionsRequest, DeletionsResponse, Incident, Moment, ObjectFilter, RevisionsRequest,
@@ -13,27 +14,15 @@ use super::listing::{
 };
 use crate::context::Context;
 use crate::from_backup::{self, Backup, FromBackup};
-use crate::print::{Format, Text, note};
+use crate::print::{Text, note};
 
-/// Same as `changes --deleted`.
-///
-/// Output formats other than `simple` contain only the incidents of Kubernetes objects.
-///
-/// --since and --until take a duration (10m, 1d), a timestamp (2026-12-24T18:30:00Z) or a revision.
-#[derive(clap::Args)]
-pub(crate) struct Deletions {
-    /// Start of the time range.
-    #[arg(long, value_name = MOMENT, value_parser = moment, default_value = "1h")]
+/// The arguments of `changes --deleted`.
+pub(super) struct Deletions {
     pub(super) since: Moment,
-    /// End of the time range [default: now].
-    #[arg(long, value_name = MOMENT, value_parser = moment)]
     pub(super) until: Option<Moment>,
-    #[command(flatten)]
     pub(super) filter: Filter,
     /// Maximum revisions and incidents to list.
-    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(i64).range(1..=10_000))]
     pub(super) limit: i64,
-    #[command(flatten)]
     pub(super) backup: FromBackup,
 }
 
@@ -87,7 +76,7 @@ impl Deletions {
             ..RevisionsRequest::default()
         };
         let mut listing = None;
-        if !has_filter && context.print.format == Format::Simple {
+        if !has_filter {
             listing = Some(Listing::print(context, request.clone(), self.backup.location()).await?);
         }
         let has_rows = listing.as_ref().is_some_and(|listing| listing.row_count > 0);
@@ -112,12 +101,7 @@ impl Deletions {
         })?;
         report(&response, listing.as_ref())?;
         completeness?;
-        if listing.is_none() && !has_filter {
-            note(
-                "this format lists only Kubernetes objects: for all keys, use `changes --deleted`",
-            );
-        } else if !has_rows && response.incidents.is_empty() && response.incomplete_until.is_none()
-        {
+        if !has_rows && response.incidents.is_empty() && response.incomplete_until.is_none() {
             check_searched(&request, &response.gaps)?;
             let text = describe_empty(&request, &response.gaps, response.backup.is_some());
             note(format_args!(

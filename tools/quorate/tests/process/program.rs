@@ -227,14 +227,14 @@ fn force_new_cluster_changes_nothing_on_a_healthy_member() {
     member.start(&[]);
     member.wait_ready();
     let data_dir = member.data_dir();
-    let force = |name: &str| {
-        let text = run(quorate().args(["util", name, "--data-dir"]).arg(&data_dir)).failure();
+    let force = || {
+        let arguments = ["util", "force-new-cluster", "--data-dir"];
+        let text = run(quorate().args(arguments).arg(&data_dir)).failure();
         assert!(text.contains("Nothing was changed: this timeline needs no rescue"), "{text}");
     };
-    force("force-new-cluster");
+    force();
     member.stop().success();
-    // The old name is an alias.
-    force("recover");
+    force();
 }
 
 #[test]

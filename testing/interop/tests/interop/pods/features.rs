@@ -98,7 +98,7 @@ fn read_replicas_serve_behind_their_own_service() {
     ctl("put key value");
     assert!(release.ctl(1, "get key").contains("value"));
     release.upgrade("--reuse-values --set=readReplicas=3");
-    assert_eq!(ctl("cluster status").matches("read replica").count(), 3);
+    assert_eq!(ctl("status").matches("read replica").count(), 3);
 }
 
 #[test]

@@ -119,12 +119,12 @@ fn a_pending_pod_raises_an_alert_and_a_recovered_replica_hands_its_vote_over() {
     node.retry("kubectl logs quorate-0 | grep 'no quorum.*quorate rescue'");
     node.run(&format!("{replica} quorate util force-new-cluster"));
     let advice = node.retry(&format!(
-        "if {replica} quoratectl cluster status > ~/status 2>&1; then exit 1; fi
+        "if {replica} quoratectl status > ~/status 2>&1; then exit 1; fi
          grep --only-matching 'quoratectl member remove [0-9a-f]*' ~/status"
     ));
     node.retry(&format!("{replica} {advice}"));
     release.wait_for_pods(3, |pod| pod.is_ready);
-    release.ctl(0, "cluster status | grep 'is a read replica'");
+    release.ctl(0, "status | grep 'is a read replica'");
     assert_eq!(release.ctl(2, "get key --print-value-only"), "value\n");
 }
 
@@ -177,7 +177,7 @@ fn pods_that_return_after_a_rescue_stop_their_members_and_join() {
     }
     release.wait_for_voters(3);
     assert_eq!(release.ctl(2, "get --prefix ''"), "before\n1\nrescued\n2\n");
-    release.ctl(0, "cluster status");
+    release.ctl(0, "status");
 }
 
 /// Scrapes the endpoints of the Services that the chart's monitor selects, once they are `count`.

@@ -322,11 +322,11 @@ fn unknown_commands_get_a_hint_after_etcds_error() {
 }
 
 #[test]
-fn util_does_not_suggest_hidden_aliases() {
-    for (word, hint) in [("restore", "`quorate restore`"), ("recove", "'revert'")] {
-        let (text, _) = refusal(&["util", word], &[]);
-        assert!(text.contains(hint) && !text.contains("recover"), "{text}");
-    }
+fn util_does_not_suggest_hidden_commands() {
+    let (text, _) = refusal(&["util", "restore"], &[]);
+    assert!(text.contains("`quorate restore`"), "{text}");
+    let (text, _) = refusal(&["util", "force-new-clutser"], &[]);
+    assert!(text.contains("unrecognized") && !text.contains("force-new-cluster"), "{text}");
 }
 
 #[test]

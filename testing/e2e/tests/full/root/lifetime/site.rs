@@ -138,7 +138,7 @@ impl Site {
         (0..count).try_for_each(|seat| self.await_ready(seat))?;
         let expected = format!("voters: {count} of {count}");
         try_wait_for(&expected, TIMEOUT, || {
-            let status = self.ctl(&["cluster", "status"]).ok();
+            let status = self.ctl(&["status"]).ok();
             Ok(status.filter(|status| status.contains(&expected)).map(drop))
         })
     }
