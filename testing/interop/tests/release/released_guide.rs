@@ -9,7 +9,7 @@ use std::fs;
 
 use anyhow::{Result, ensure};
 
-use quorate_interop::{Installation, cluster, create_network};
+use quorate_interop::{Installation, System, cluster, create_network};
 use quorate_programs::released;
 use quorate_programs::workspace::root;
 use quorate_testkit::scratch;
@@ -31,21 +31,40 @@ struct UpgradeStep {
 }
 
 /// The steps since the last release. A new release empties this list.
-const UPGRADE_STEPS: &[UpgradeStep] = &[];
+const UPGRADE_STEPS: &[UpgradeStep] = &[
+    UpgradeStep {
+        quote: "run [`quoratectl upgrade finish`]",
+        page: "docs/guide/monitoring.md",
+        old_commands: "m1$ quoratectl doctor",
+        new_commands: "m1$ quoratectl upgrade finish\n…\nm1$ quoratectl doctor",
+    },
+    UpgradeStep {
+        quote: "restore all static members with the `--bump-revision` that the first run prints",
+        page: "docs/guide/static-cluster.md",
+        old_commands: "all$ quorate restore --from backup.db --data-dir=/var/lib/quorate",
+        new_commands: "\
+m1$ quorate restore --from backup.db --data-dir=/var/lib/quorate 2>&1 | tee first-run
+…
+m1$ grep -o -e '--bump-revision=.*' first-run > bump
+m1$ scp -q bump root@10.0.0.2: && scp -q bump root@10.0.0.3:
+all$ quorate restore --from backup.db --data-dir=/var/lib/quorate $(cat bump)",
+    },
+];
 
 /// The cluster is upgraded, as the released guide says.
 const UPGRADE: [Step; 1] = [("upgrade", Part::All, NEW_PACKAGE)];
 
-/// Its life continues in the old data format, until `doctor` runs.
-const AFTER_UPGRADE: [Step; 5] = [
+/// Its life continues in the old data format.
+const AFTER_UPGRADE: [Step; 4] = [
     ("cluster", Part::From("## Replace a machine"), INSTALL_CHECKS_AND_LOSS),
     ("restore", Part::Cluster, ""),
     ("users", Part::From("## Grant access to a prefix"), ""),
-    ("monitoring", Part::All, ""),
     ("tls", Part::Cluster, ""),
 ];
 
-const THEFT: [Step; 1] = [("stolen-machine", Part::All, "m3$ systemctl stop quorate")];
+/// In another upgraded cluster, `doctor` needs the consent to the new format. Then m3 is stolen.
+const CONSENT_AND_THEFT: [Step; 2] =
+    [("monitoring", Part::All, ""), ("stolen-machine", Part::All, THEFT)];
 
 /// Each of the first three expects an empty store. The last one removes the package.
 const SINGLE_SERVER: [Step; 4] = [
@@ -54,6 +73,11 @@ const SINGLE_SERVER: [Step; 4] = [
     ("undo", Part::All, EMPTY_SERVER),
     ("install", Part::SingleServerBefore("\n## Containers"), ""),
 ];
+
+/// The page of the upgrade has left a folder whose name this page uses.
+const THEFT: &str = "\
+m1$ rm -r new
+m3$ systemctl stop quorate";
 
 const EMPTY_SERVER: &str = "\
 $ apt install ./quorate_*.deb
@@ -78,12 +102,13 @@ fn the_commands_of_the_released_guide_work_with_this_build() -> Result<()> {
     create_network()?;
 
     let mut guide = Guide::new(read_with_upgrade_steps);
-    follow_on_upgraded_cluster(&mut guide, &installation)?;
-    installation.clear_shared_storage()?;
     guide.follow_on_new_systems(&installation)?;
-    installation.clear_shared_storage()?;
-    follow_after_theft(&mut guide, &installation)?;
     guide.follow(&cluster(&installation, 5)?, &[], &SINGLE_SERVER)?;
+    let systems = upgraded_cluster(&mut guide, &installation)?;
+    guide.follow(&systems, &MEMBERS_AFTER_REPLACEMENT, &AFTER_UPGRADE)?;
+    drop(systems);
+    let systems = upgraded_cluster(&mut guide, &installation)?;
+    guide.follow(&systems, &["m1", "m2"], &CONSENT_AND_THEFT)?;
 
     let Guide { commands, differences, .. } = guide;
     let commit = released::newest().commit;
@@ -96,20 +121,16 @@ fn the_commands_of_the_released_guide_work_with_this_build() -> Result<()> {
     Ok(())
 }
 
-fn follow_on_upgraded_cluster(guide: &mut Guide, installation: &Installation) -> Result<()> {
+/// Creates a cluster with the released server, and upgrades it.
+fn upgraded_cluster(guide: &mut Guide, installation: &Installation) -> Result<Vec<System>> {
+    installation.clear_shared_storage()?;
     let systems = cluster(installation, 5)?;
     for system in &systems[..FIRST_MEMBERS.len()] {
         system.run("rm /root/quorate_*.deb; ln -s /old/*.deb /root")?;
     }
     guide.follow(&systems, &FIRST_MEMBERS, &JOURNEY_START)?;
     guide.follow(&systems, &FIRST_MEMBERS, &UPGRADE)?;
-    guide.follow(&systems, &MEMBERS_AFTER_REPLACEMENT, &AFTER_UPGRADE)
-}
-
-fn follow_after_theft(guide: &mut Guide, installation: &Installation) -> Result<()> {
-    let systems = cluster(installation, 5)?;
-    guide.follow(&systems, &FIRST_MEMBERS, &JOURNEY_START)?;
-    guide.follow(&systems, &["m1", "m2"], &THEFT)
+    Ok(systems)
 }
 
 /// Checks that the changelog has each step, and that the step changes exactly one place.
