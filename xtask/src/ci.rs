@@ -13,7 +13,7 @@ use anyhow::{Context, Result, ensure};
 use clap::builder::PossibleValuesParser;
 use quorate_programs::needs::{self, Need};
 use quorate_programs::{
-    Executable, SANDBOX_VARIABLE, build_executables, build_release, cargo, output, run,
+    Executable, SANDBOX_VARIABLE, build_executables, build_release, cargo, output, released, run,
     search_path, workspace,
 };
 
@@ -22,7 +22,7 @@ use crate::{arm64, book, explore, fuzz, mac, races, setup, tiers};
 
 type Step = (&'static str, fn(&Ci) -> Result<()>);
 
-const STEPS: [Step; 25] = [
+const STEPS: [Step; 26] = [
     ("setup", |_| setup::install(&NEEDS)),
     ("format", |_| format()),
     ("test", |ci| test(&ci.test_command)),
@@ -40,6 +40,7 @@ const STEPS: [Step; 25] = [
     ("sandbox", |_| sandbox()),
     ("interop", |_| interop()),
     ("upgrade", |_| upgrade()),
+    ("names", |_| released_names()),
     ("power", |_| tiers::cut_power(&[])),
     ("arm64", |_| arm64::test()),
     ("portable", |_| mac::test_portable()),
@@ -70,7 +71,7 @@ const NIGHTLY: Phases = [
         Lane::foreground(&[
             "bench", "e2e", "calls", "sandbox", "interop", "upgrade", "power", "arm64", "portable",
         ]),
-        Lane::background(&["seeds", "explore", "fuzz", "races", "mac"]),
+        Lane::background(&["names", "seeds", "explore", "fuzz", "races", "mac"]),
     ],
 ];
 
@@ -323,4 +324,12 @@ fn upgrade() -> Result<()> {
     let mut tests = tiers::command("release", &build_release()?);
     // The output says which upgrade steps were applied.
     run(tests.args(UPGRADE).args(["--test-threads=1", "--nocapture"]))
+}
+
+/// Checks that the list of documented names has all that the docs of the last release show.
+fn released_names() -> Result<()> {
+    let source = workspace::empty_dir("released")?;
+    released::extract(&source)?;
+    let mut test = cargo(&["test", "--test=all", "names::the_list_has_every_documented_name"]);
+    run(test.env(released::DOCS_VARIABLE, source))
 }

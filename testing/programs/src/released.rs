@@ -11,6 +11,9 @@ use crate::{cargo, git, output, run};
 /// If this variable names a directory, the release's programs are taken from there, and not built.
 pub const PROGRAMS_VARIABLE: &str = "QUORATE_RELEASED_PROGRAMS";
 
+/// If this variable names a checkout, the test of the documented names reads that one's docs.
+pub const DOCS_VARIABLE: &str = "QUORATE_DOCS";
+
 const NO_SOURCE: &str = "the release's source is not in this clone: run `git fetch --unshallow`";
 
 /// A line of `testdata/releases.txt`.
@@ -40,14 +43,21 @@ pub fn read(path: &str) -> Result<String> {
     output(&mut git(&["show", &format!("{commit}:{path}")]))
 }
 
+/// Writes all files of the newest release into the empty directory `dir`.
+///
+/// # Errors
+/// If the clone lacks the commit.
+pub fn extract(dir: &Path) -> Result<()> {
+    let archive = dir.join("source.tar");
+    run(git(&["archive", newest().commit, "--output"]).arg(&archive)).context(NO_SOURCE)?;
+    run(Command::new("tar").arg("-xf").arg(&archive).current_dir(dir))
+}
+
 /// Builds `quorate` and `quoratectl` without optimisation, and puts them into `dir`.
 pub(crate) fn build(dir: &Path) -> Result<()> {
-    let release = newest();
     let source = dir.join("source");
     fs::create_dir(&source)?;
-    let archive = source.join("source.tar");
-    run(git(&["archive", release.commit, "--output"]).arg(&archive)).context(NO_SOURCE)?;
-    run(Command::new("tar").arg("-xf").arg(&archive).current_dir(&source))?;
+    extract(&source)?;
     let mut build = cargo(&["build", "--package=quorate", "--target-dir=target"]);
     build.envs([("CARGO_PROFILE_DEV_DEBUG", "false"), ("CARGO_INCREMENTAL", "0")]);
     run(build.current_dir(&source))?;

@@ -78,7 +78,7 @@ fn match_line(
 }
 
 /// The command line definition, with the name that this process was called by.
-fn command() -> Command {
+pub fn command() -> Command {
     let root = if crate::context::is_etcdctl() {
         // etcdctl 3 has no --version.
         Cli::command().name("etcdctl").bin_name("etcdctl")

@@ -26,6 +26,8 @@ use std::process::ExitCode;
 use quorate_client::cli::failure::Failure;
 use quorate_client::cli::runtime;
 
+pub use cli::command as command_line;
+
 /// Executes the command line of this process.
 pub fn main() -> ExitCode {
     let done = match cli::parse(std::env::args_os().collect()) {

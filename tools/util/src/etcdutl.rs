@@ -5,7 +5,7 @@ mod arguments;
 use std::path::Path;
 use std::process::ExitCode;
 
-use clap::Parser as _;
+use clap::{CommandFactory as _, Parser as _};
 use quorate_daemon::config::version;
 use quorate_etcd_files::{self as etcd_files, HashCheck};
 
@@ -13,6 +13,11 @@ use self::arguments::{Command, Etcdutl, Snapshot};
 use crate::arguments::WriteOut;
 use crate::commands::restore_snapshot;
 use crate::output::{Done, finish, note, print};
+
+/// Returns the definition of the command line.
+pub fn command_line() -> clap::Command {
+    Etcdutl::command()
+}
 
 /// Executes the command line of this process.
 pub fn run() -> ExitCode {
