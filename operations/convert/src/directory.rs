@@ -203,7 +203,7 @@ impl<D: Disk> OldMember<D> {
     }
 }
 
-/// An old fence may lack its two optional fields. A corrupt one still keeps the member from running.
+/// An old fence may lack its two optional fields. A corrupt one still stops the member.
 fn convert_fence(mut old: Vec<u8>) -> Vec<u8> {
     old.extend([0, 0]);
     let mut new = Vec::new();
