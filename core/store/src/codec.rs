@@ -14,11 +14,6 @@ use crate::revision::Revision;
 
 pub use table::{Encoding, Tagged, Varint, Wire};
 
-/// Ends every error about a data directory, a backup or a peer in a format that this build no
-/// longer reads. Snapshots are in etcd's format, which every build writes and reads.
-pub const OLDER_FORMAT_ADVICE: &str =
-    "save a snapshot with the build that wrote it, and restore that snapshot with this build";
-
 /// Kinds of rows in an encoded state: docs/formats/state.md.
 pub(crate) mod row {
     pub(crate) const HEAD: u8 = 1;

@@ -22,7 +22,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::{Semaphore, mpsc};
 
 use crate::buffer::{Buffer, ReserveMemory};
-use crate::envelope::Envelope;
+use crate::envelope::{Envelope, Formats};
 use crate::listing::{EntryKind, Listing};
 use crate::secrets::store_error;
 
@@ -43,6 +43,7 @@ type PendingObject = Result<Option<GetResult>, BackupError>;
 /// A blocking client of one location.
 pub(crate) struct StoreClient {
     pub(crate) connection: Arc<Connection>,
+    pub(crate) formats: Formats,
 }
 
 /// The part of a client that the thread of a long download shares.
@@ -64,12 +65,13 @@ impl quorate_backup::ObjectStore for StoreClient {
 
     fn execute_with_progress(&self, request: Request, on_progress: &dyn Fn()) -> StoreResult {
         let connection = &self.connection;
+        let formats = self.formats;
         connection.runtime.block_on(async {
             match request {
                 Request::Put(name, content) => self.put(name, content).await,
-                Request::Get(name) => connection.get(&name, SizeLimit::of(&name)).await,
+                Request::Get(name) => connection.get(&name, formats, formats.limit(&name)).await,
                 Request::GetAtMost(name, max_bytes) => {
-                    connection.get(&name, SizeLimit::of(&name).at_most(max_bytes)).await
+                    connection.get(&name, formats, formats.limit(&name).at_most(max_bytes)).await
                 }
                 Request::List(folder, after) => {
                     self.list(&folder, after, usize::MAX, on_progress).await
@@ -88,7 +90,9 @@ impl quorate_backup::ObjectStore for StoreClient {
         let connection = self.connection.clone();
         let (sender, mut receiver) = mpsc::channel(1);
         let count = names.len();
-        let download = move || connection.runtime.block_on(connection.download(names, sender));
+        let formats = self.formats;
+        let download =
+            move || connection.runtime.block_on(connection.download(names, formats, sender));
         let thread = std::thread::Builder::new().name("backup-download".into()).spawn(download);
         let reason = thread.map_or_else(|error| error.to_string(), |_| "it has panicked".into());
         let failed = move || Err(BackupError::Store(format!("the download failed: {reason}")));
@@ -98,14 +102,19 @@ impl quorate_backup::ObjectStore for StoreClient {
 
 impl Connection {
     /// Sends the objects in order, until the receiver is gone.
-    async fn download(&self, names: Vec<String>, sender: mpsc::Sender<StoreResult>) {
+    async fn download(
+        &self,
+        names: Vec<String>,
+        formats: Formats,
+        sender: mpsc::Sender<StoreResult>,
+    ) {
         // The next objects are probably about as large as the last one.
         let requests = Semaphore::new(REQUESTS);
         let weight = Cell::new(REQUESTS / DOWNLOADS);
         let memory = Semaphore::new(DOWNLOAD_BYTES as usize);
         let admit = async |name| (name, requests.acquire_many(weight.get() as u32).await);
         let request = async |(name, permit): (String, _)| {
-            (self.request(&name, SizeLimit::of(&name)).await, name, permit)
+            (self.request(&name, formats.limit(&name)).await, name, permit)
         };
         let admit_content = async |(object, name, permit): (PendingObject, String, _)| {
             let bytes = object.iter().flatten().map(|object| object.meta.size).sum::<u64>();
@@ -124,7 +133,7 @@ impl Connection {
         let mut in_use = Vec::<Bytes>::new();
         while let Some((stored, name, _memory_permit)) = objects.next().await {
             in_use.retain(|content| !content.is_unique());
-            let response = self.open(&name, stored, SizeLimit::of(&name));
+            let response = self.open(&name, stored, formats, formats.limit(&name));
             if let Ok(Response::Object(Some(content))) = &response
                 && content.len() >= REQUEST_BYTES
                 && self.reserve.is_none()
@@ -152,9 +161,9 @@ impl Connection {
         }
     }
 
-    async fn get(&self, name: &str, limit: SizeLimit) -> StoreResult {
+    async fn get(&self, name: &str, formats: Formats, limit: SizeLimit) -> StoreResult {
         let object = self.request(name, limit).await;
-        self.open(name, self.read(name, object).await, limit)
+        self.open(name, self.read(name, object).await, formats, limit)
     }
 
     /// Returns once the response has begun, and has announced a size within `limit`.
@@ -205,10 +214,12 @@ impl Connection {
         &self,
         name: &str,
         stored: Result<Option<Buffer>, BackupError>,
+        formats: Formats,
         limit: SizeLimit,
     ) -> StoreResult {
         let reserve = self.reserve.as_ref();
-        let content = stored?.map(|stored| self.envelope.open(name, stored, limit, reserve));
+        let content =
+            stored?.map(|stored| self.envelope.open(name, stored, formats, limit, reserve));
         content.transpose().map(Response::Object)
     }
 }
@@ -337,7 +348,7 @@ mod tests {
             connection.store.put(&"log/1".into(), PutPayload::from_iter(stored)).await.unwrap();
             let began = Instant::now();
             let (sender, receiver) = mpsc::channel(count);
-            connection.download(vec!["log/1".to_owned(); count], sender).await;
+            connection.download(vec!["log/1".to_owned(); count], Formats::Current, sender).await;
             assert_eq!(receiver.len(), count);
             began.elapsed()
         })
@@ -348,7 +359,10 @@ mod tests {
         let connection = connection();
         connection.runtime.block_on(async {
             connection.store.put(&"probe".into(), vec![0; 100].into()).await.unwrap();
-            let error = connection.get("probe", SizeLimit::of("probe")).await.unwrap_err();
+            let error = connection
+                .get("probe", Formats::Current, SizeLimit::of("probe"))
+                .await
+                .unwrap_err();
             assert!(error.to_string().contains("its size of 100 bytes exceeds"), "{error}");
 
             let mut object = connection.store.get(&"probe".into()).await.unwrap();

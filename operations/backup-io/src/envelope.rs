@@ -6,17 +6,49 @@ use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
 use aws_lc_rs::hmac;
 use bytes::Bytes;
 use quorate_backup::{BackupError, SizeLimit};
+use quorate_convert::backup as older;
 
 use crate::buffer::{Buffer, ReserveMemory};
 use crate::compression::{compress, content_bytes, decompress_into};
 
 const MAGIC: &[u8] = b"QRTBACK\0";
-/// Formats 1 to 3 are retired, and never reused (BACKUP-15).
 const FORMAT: u8 = 4;
 /// The bits of the byte that follows the format.
 const ENCRYPTED: u8 = 1;
 const COMPRESSED: u8 = 2;
 const HEADER_BYTES: usize = MAGIC.len() + 2;
+
+/// The format numbers that a reader accepts.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(crate) enum Formats {
+    Current,
+    /// Those that [`quorate_convert::backup`] converts.
+    Older,
+}
+
+impl Formats {
+    pub(crate) fn limit(self, name: &str) -> SizeLimit {
+        match self {
+            Self::Current => SizeLimit::of(name),
+            Self::Older => older::SIZE_LIMIT,
+        }
+    }
+
+    /// The flags of an object, as today's format has them.
+    fn flags(self, name: &str, format: u8, flags: u8) -> Result<u8, BackupError> {
+        if self == Self::Older {
+            let compression = if older::is_compressed(name, format)? { COMPRESSED } else { 0 };
+            return Ok(flags & ENCRYPTED | compression);
+        }
+        if format < FORMAT {
+            return Err(BackupError::Older(name.to_owned()));
+        }
+        if format > FORMAT || flags & !(ENCRYPTED | COMPRESSED) != 0 {
+            return Err(BackupError::Newer(name.to_owned()));
+        }
+        Ok(flags)
+    }
+}
 
 /// Converts between the content of an object and its stored bytes. Encrypts if it has a key.
 #[derive(Default)]
@@ -53,6 +85,7 @@ impl Envelope {
         &self,
         name: &str,
         mut stored: Buffer,
+        formats: Formats,
         limit: SizeLimit,
         reserve: Option<&ReserveMemory>,
     ) -> Result<Bytes, BackupError> {
@@ -61,12 +94,7 @@ impl Envelope {
         let parts = checked.and_then(|(rest, _)| rest.split_first_chunk::<HEADER_BYTES>());
         let wrong = || BackupError::corrupt(name, "it is incomplete or has a checksum mismatch");
         let (&[.., format, flags], body) = parts.ok_or_else(wrong)?;
-        if format < FORMAT {
-            return Err(BackupError::Older(name.to_owned()));
-        }
-        if format > FORMAT || flags & !(ENCRYPTED | COMPRESSED) != 0 {
-            return Err(BackupError::Newer(name.to_owned()));
-        }
+        let flags = formats.flags(name, format, flags)?;
         let body_bytes = body.len();
         let body = &mut stored.data[HEADER_BYTES..][..body_bytes];
         let range = self.decrypted(name, flags & ENCRYPTED != 0, body)?;

@@ -9,11 +9,12 @@ use object_store::ObjectStore;
 use object_store::local::LocalFileSystem;
 use object_store::prefix::PrefixStore;
 use quorate_backup::{BackupError, KeyFile, Repository};
+use quorate_convert::backup::ConvertingStore;
 use tokio::runtime::Builder;
 
 use crate::buffer::ReserveMemory;
 use crate::client::{Connection, DOWNLOADS, StoreClient, create_private, require_directory};
-use crate::envelope::Envelope;
+use crate::envelope::{Envelope, Formats};
 use crate::provider::{Provider, check_proxies};
 use crate::secrets::{environment, store_error};
 
@@ -56,16 +57,19 @@ impl Location {
         matches!(self.directory(), Ok(Some(_)))
     }
 
-    /// Prepares requests. A directory must exist.
+    /// Prepares requests. A directory must exist. Backups of earlier builds appear as timelines.
     ///
     /// # Errors
     /// As [`Self::check`]; [`BackupError::Store`] if a variable is missing.
     pub fn open(&self) -> Result<Repository, BackupError> {
-        self.connect(None, true)
+        let connection = self.connect(None, true)?;
+        let current = client(connection.clone(), Formats::Current);
+        let older = client(connection, Formats::Older);
+        Ok(Repository(Rc::new(ConvertingStore::new(current, older))))
     }
 
-    /// As [`Self::open`], for a running member. No request creates the directory of a timeline
-    /// (BACKUP-19).
+    /// As [`Self::open`], for a running member. It converts nothing, and no request creates the
+    /// directory of a timeline (BACKUP-19).
     ///
     /// # Errors
     /// [`BackupError::NoDirectory`], and as [`Self::open`].
@@ -73,7 +77,7 @@ impl Location {
         if let Some(directory) = self.directory()? {
             require_directory(directory, BackupError::NoDirectory(directory.to_owned()))?;
         }
-        self.connect(None, false)
+        Ok(client(self.connect(None, false)?, Formats::Current))
     }
 
     /// Creates a folder in a directory, and that directory if it is missing.
@@ -94,21 +98,21 @@ impl Location {
         url.trim_end_matches('/').escape_debug().to_string()
     }
 
-    /// As [`Self::open`], but calls `reserve` before it allocates the stored bytes of an object,
-    /// and again before it decompresses them. A read that it refuses fails with
+    /// As [`Self::open`], but converts nothing. Calls `reserve` before it allocates the stored
+    /// bytes of an object, and again before it decompresses them. A read that it refuses fails with
     /// [`BackupError::NoMemory`].
     ///
     /// # Errors
     /// As [`Self::open`].
     pub fn open_reserving(&self, reserve: ReserveMemory) -> Result<Repository, BackupError> {
-        self.connect(Some(reserve), true)
+        Ok(client(self.connect(Some(reserve), true)?, Formats::Current))
     }
 
     fn connect(
         &self,
         reserve: Option<ReserveMemory>,
         creates_folders: bool,
-    ) -> Result<Repository, BackupError> {
+    ) -> Result<Arc<Connection>, BackupError> {
         // Idle threads take turns, so with tokio's 10 s, the uploads would keep many alive.
         let runtime = Builder::new_current_thread()
             .enable_all()
@@ -117,15 +121,14 @@ impl Location {
             .build();
         let store = self.store()?;
         let directory = self.directory()?.map(Path::to_owned);
-        let connection = Arc::new(Connection {
+        Ok(Arc::new(Connection {
             store,
             directory,
             creates_folders,
             reserve,
             envelope: self.envelope()?,
             runtime: runtime.map_err(|error| BackupError::File((&self.url).into(), error))?,
-        });
-        Ok(Repository(Rc::new(StoreClient { connection })))
+        }))
     }
 
     /// As [`Self::open`], but creates a missing directory.
@@ -183,4 +186,8 @@ impl Location {
         let directory = LocalFileSystem::new_with_prefix(path).map_err(store_error)?;
         Ok(Box::new(directory.with_fsync(true)))
     }
+}
+
+fn client(connection: Arc<Connection>, formats: Formats) -> Repository {
+    Repository(Rc::new(StoreClient { connection, formats }))
 }

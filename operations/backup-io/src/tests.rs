@@ -98,7 +98,7 @@ fn a_long_object_is_compressed() {
     }
 }
 
-/// The format is checked before the key, which does not matter for such an object (BACKUP-15).
+/// The format is checked before the key, which does not matter for such an object.
 #[test]
 fn an_object_in_another_format_is_not_taken_for_corrupt() {
     let directory = TempDir::new().unwrap();
@@ -191,8 +191,17 @@ fn a_url_has_a_known_scheme_and_no_credentials() {
 }
 
 #[test]
+fn the_sample_of_format_1_is_restored() {
+    check_sample("format-1");
+}
+
+#[test]
 fn the_sample_of_format_4_is_restored() {
-    let url = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/format-4").to_owned();
+    check_sample("format-4");
+}
+
+fn check_sample(name: &str) {
+    let url = format!("{}/testdata/{name}", env!("CARGO_MANIFEST_DIR"));
     let key_file = Some(KeyFile::new(format!("{url}/key").into()));
     let location = Location { url, key_file }.open().unwrap();
     let timelines = location.timelines().unwrap();

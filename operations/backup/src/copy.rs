@@ -193,7 +193,11 @@ pub(crate) fn check_digest(
     digest: u64,
     name: &str,
 ) -> Result<(), BackupError> {
-    if state_machine.state().digest() != digest {
+    let store = state_machine.store();
+    // A cluster has a timeline before it uploads anything, unless its state was converted.
+    let is_converted = state_machine.ancestry().timeline.is_none();
+    let actual = if is_converted { store.unconverted_digest() } else { store.digest() };
+    if actual != digest {
         let reason = "the restored state differs from that of the cluster";
         return Err(BackupError::corrupt(name, reason));
     }

@@ -4,7 +4,6 @@ use std::path::PathBuf;
 
 use quorate_log::LogError;
 use quorate_store::TimelineId;
-use quorate_store::codec::OLDER_FORMAT_ADVICE;
 
 use crate::point::Point;
 use crate::proof::UnknownTime;
@@ -66,13 +65,15 @@ pub enum BackupError {
          another folder of the location, pass its name with --timeline"
     )]
     Newer(String),
-    /// The named object or folder has a format that this build does not read (BACKUP-15).
+    /// The named object has an earlier format number.
     #[error(
-        "the backup has an older format (found in {0}). For new backups, set --backup-to to an \
-         empty location. To recover the data, restore this backup with the older build, then \
-         {OLDER_FORMAT_ADVICE}"
+        "object {0} has an older format than its timeline: check who can write to the location. \
+         To restore another folder of the location, pass its name with --timeline"
     )]
     Older(String),
+    /// An intact object of an earlier build has data that this one does not support.
+    #[error("cannot convert the backup of an earlier build, because {0}")]
+    Unconvertible(String),
     /// The location has only unrelated timelines (FOLDER-1).
     #[error(
         "this location contains backups of another cluster, or of this one from before a restore \

@@ -17,9 +17,8 @@
 //!     period.
 //! BACKUP-6: no decision rests on a single reading of a wall clock.
 //! BACKUP-7: a process encrypts all objects with the same key.
-//! BACKUP-15: a location with a backup in an older format is refused as a whole. Nothing in it is
-//!     restored, written or deleted. Only a cluster that already has its own timeline there
-//!     continues that (BACKUP-17).
+//! BACKUP-15: a member neither changes a backup in an older format, nor is stopped by one. It
+//!     begins its own timeline beside that.
 //!
 //! Format: docs/formats/backup.md. Source: docs/decisions/014-backups.md.
 
@@ -73,13 +72,15 @@ pub use expiry::Expiry;
 pub use gaps::{Gap, GapId};
 pub use job::BackupJob;
 pub use key::KeyFile;
-pub use limits::{PAGE_NAMES, SizeLimit, is_plausible_name};
+pub use limits::{MAX_TIMELINES, PAGE_NAMES, SizeLimit, is_plausible_name};
+pub use log::{LogEntries, Trailer};
 pub use object::{Exchange, FOLDERS, ObjectStore, Request, Response, StoreResult};
 pub use observer::Download;
 pub use point::Point;
-pub use prefix::prefix_of;
+pub use prefix::{prefix_of, timeline_of};
 pub use proof::{Evidence, Extent, ReplayEnd, UnknownTime, check_past, revision_at};
 pub use quorate_store::UnixMs;
+pub use record::Record;
 pub use repository::Repository;
 pub use restore::{Restored, replay, restore, restore_keys};
 pub use status::{Progress, WriterStatus};

@@ -13,7 +13,7 @@ use crate::object::{FULL, LOG, PARTS, RECORD, Request};
 use crate::prefix::timeline_of;
 
 /// Maximum number of timelines in a location, and of those that a record replaces.
-pub(crate) const MAX_TIMELINES: usize = 1_024;
+pub const MAX_TIMELINES: usize = 1_024;
 /// Maximum number of entries in a log chunk. Each takes 40 bytes once it is decoded.
 pub(crate) const MAX_CHUNK_ENTRIES: u64 = 1 << 18;
 /// Maximum number of names in a page of a listing. A day has up to 86,400 log chunks.

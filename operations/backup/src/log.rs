@@ -11,7 +11,7 @@ use crate::object::Request;
 
 /// The content of a [`LogChunk`].
 #[derive(Debug, Default)]
-pub(crate) struct LogEntries {
+pub struct LogEntries {
     /// Term and command of each entry.
     pub(crate) entries: Vec<(u64, Bytes)>,
     /// Only the last chunk of an upload has one.
@@ -20,19 +20,20 @@ pub(crate) struct LogEntries {
 
 /// Describes the state after the last entry of a chunk.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Trailer {
+pub struct Trailer {
     /// The digest of the store.
-    pub(crate) digest: u64,
-    /// See [`UploadEnd`].
-    pub(crate) client_writes: u64,
-    pub(crate) epoch: Epoch,
+    pub digest: u64,
+    /// See [`quorate_store::Ancestry::client_writes`].
+    pub client_writes: u64,
+    /// The position of the last command, which shows whose state it is.
+    pub epoch: Epoch,
 }
 
 wire! { struct Trailer { digest, client_writes, epoch } }
 
 impl LogEntries {
-    /// Appends an entry to the content for [`Self::put`].
-    pub(crate) fn encode(term: u64, command: &[u8], content: &mut Vec<u8>) {
+    /// Appends an entry to the content of a chunk, which ends with an optional [`Trailer`].
+    pub fn encode(term: u64, command: &[u8], content: &mut Vec<u8>) {
         content.varint(term);
         content.bytes(command);
     }

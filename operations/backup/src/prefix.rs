@@ -19,7 +19,7 @@ pub fn prefix_of(id: TimelineId) -> String {
 }
 
 /// The timeline in a folder of the location; `None` for any other folder.
-pub(crate) fn timeline_of(folder: &str) -> Option<TimelineId> {
+pub fn timeline_of(folder: &str) -> Option<TimelineId> {
     let id: TimelineId = folder.parse().ok()?;
     (id.is_valid() && id.to_string() == folder).then_some(id)
 }

@@ -39,10 +39,13 @@ pub(crate) enum RecordObject {
     Damaged(String),
 }
 
+/// The content of a timeline's object `record`.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub(crate) struct Record {
-    pub(crate) cluster_id: u64,
-    pub(crate) timeline: Timeline,
+pub struct Record {
+    /// The cluster that writes the timeline.
+    pub cluster_id: u64,
+    /// How the timeline has begun.
+    pub timeline: Timeline,
     /// The store has acknowledged all chunks up to this one.
     pub(crate) last_upload: Option<UploadEnd>,
     pub(crate) window: RestoreWindow,
@@ -114,8 +117,13 @@ impl RecordObject {
 }
 
 impl Record {
+    /// A record with a leader's wall clock and uptime, which names no upload.
+    pub fn new(cluster_id: u64, timeline: Timeline, wall_ms: u64, uptime_us: u64) -> Self {
+        Self { cluster_id, timeline, wall_ms, uptime_us, ..Self::default() }
+    }
+
     /// Ignores further bytes, which a later version may add.
-    pub(crate) fn decode(content: Bytes) -> Option<Self> {
+    pub fn decode(content: Bytes) -> Option<Self> {
         Wire::decode(&mut Read::new(content)).ok()
     }
 
@@ -134,7 +142,7 @@ impl Record {
 
     /// Omits replaced timelines beyond [`MAX_TIMELINES`], which only rescues can accumulate. Those
     /// stay open, so a restore asks for a choice (FOLDER-2).
-    pub(crate) fn to_bytes(&self) -> Vec<u8> {
+    pub fn to_bytes(&self) -> Vec<u8> {
         let mut record = self.clone();
         record.timeline.replaced.truncate(MAX_TIMELINES);
         let mut content = Vec::new();

@@ -18,7 +18,7 @@ use quorate_store::{
     Values,
 };
 
-use crate::BackupError::{Corrupt, NotCovered, Older};
+use crate::BackupError::{Corrupt, NotCovered, Older, Unconvertible};
 use crate::clocks::{Reading, Repetition, TOLERANCE_MS};
 use crate::copy::check_digest;
 use crate::log::LogEntries;
@@ -53,8 +53,8 @@ pub struct Restored {
 /// corrupt.
 ///
 /// # Errors
-/// [`BackupError::UnknownTime`]; [`BackupError::Older`] of any attempt, or else the error of the
-/// first one.
+/// [`BackupError::UnknownTime`]; [`BackupError::Older`] or [`BackupError::Unconvertible`] of any
+/// attempt, or else the error of the first one.
 pub fn restore<D: Disk>(
     repository: &Repository,
     catalog: &Catalog,
@@ -127,8 +127,8 @@ fn restore_extent<D: Disk>(
             }
             Ok(restored)
         }
-        // A corrupt object must not hide that no other one can be read either (BACKUP-15).
-        Err(error @ Older(_)) => Err(error),
+        // A corrupt object must not hide that no other one can be read either.
+        Err(error @ (Older(_) | Unconvertible(_))) => Err(error),
         // It names the revision to restore instead.
         Err(error @ BackupError::UnknownTime(_)) if !is_missing(&error) => Err(error),
         Err(last) => Err(errors.into_iter().next().unwrap_or(last)),

@@ -1,8 +1,8 @@
 //! Lists the timelines of a location, each with its record and its last upload.
 //!
-//! Every reader and writer of a location begins with a scan, so this is where a backup in an older
-//! format is refused (BACKUP-15). Every member scans routinely, so a scan needs little memory
-//! whatever the location contains: it lists in pages, and keeps only a summary of each timeline.
+//! Every reader and writer of a location begins with a scan. Every member scans routinely, so a
+//! scan needs little memory whatever the location contains: it lists in pages, and keeps only a
+//! summary of each timeline.
 //!
 //! Anybody who can write to the location can write a name. So a scan takes revisions and counts
 //! only from a record, or from an object that it has read.
@@ -27,10 +27,6 @@ use crate::timelines::{Folder, Timelines};
 
 /// The most full copies, and the most chunks, that are read to find a valid one.
 const MAX_READ_OBJECTS: usize = 8;
-/// An older layout had timelines at the root of the location, and in `restored/NUMBER`.
-const RESTORED: &str = "restored";
-/// Folders at the root that may belong to that layout.
-const OLDER_FOLDERS: [&str; 3] = [FULL, LOG, RESTORED];
 
 /// One pass over a location. Its requests are to the whole location.
 #[derive(Default)]
@@ -41,8 +37,6 @@ pub(crate) struct Scan {
     /// In a member's routine scan: the index up to which it has its own log. No log is then listed
     /// further back than needed to find its end.
     applied_index: Option<u64>,
-    /// Those of [`OLDER_FOLDERS`] that exist, and are left to inspect.
-    older_folders: Vec<&'static str>,
     /// The timelines that are left to read.
     pending: Vec<TimelineId>,
     current: Folder,
@@ -60,7 +54,6 @@ enum ScanState {
     #[default]
     Start,
     ListFolders,
-    ListOlderFolder(&'static str),
     GetRecord,
     ListCopies,
     ListLog,
@@ -90,7 +83,15 @@ impl Scan {
             self.report(error);
         }
         let is_beside_own = self.own_id.is_some_and(|id| id != self.current.id());
+        let may_be_older = self.own_id != Some(self.current.id())
+            && self.current.record.is_none()
+            && matches!(self.state, ScanState::GetRecord | ScanState::GetCopy(_));
         match self.advance(response) {
+            // The folder of an earlier build. Only a converting store shows it (BACKUP-15).
+            Err(BackupError::Older(_)) if may_be_older => {
+                self.current = Folder::default();
+                Ok(self.read_next())
+            }
             // Anybody can write such an object, even without the key (BACKUP-17).
             Err(BackupError::Older(name) | BackupError::Newer(name)) if is_beside_own => {
                 let reason = "it has a format that this version of Quorate does not read";
@@ -118,12 +119,6 @@ impl Scan {
                     response => response?.names(),
                 };
                 self.choose_folders(&folders)?;
-                return Ok(self.read_next());
-            }
-            ScanState::ListOlderFolder(folder) => {
-                if has_older_layout(folder, response?) {
-                    return Err(BackupError::Older(format!("{folder}/")));
-                }
                 return Ok(self.read_next());
             }
             ScanState::GetRecord => {
@@ -155,12 +150,7 @@ impl Scan {
     }
 
     fn choose_folders(&mut self, folders: &[String]) -> Result<(), BackupError> {
-        for folder in folders {
-            self.pending.extend(timeline_of(folder));
-            self.older_folders.extend(OLDER_FOLDERS.iter().find(|older| *older == folder));
-        }
-        // The log is listed last, because it may be long.
-        self.older_folders.sort_unstable_by_key(|folder| *folder != LOG);
+        self.pending.extend(folders.iter().filter_map(|folder| timeline_of(folder)));
         self.own_id.take_if(|id| !self.pending.contains(id));
         if self.pending.len() <= MAX_TIMELINES && folders.len() < PAGE_NAMES {
             return Ok(());
@@ -307,13 +297,6 @@ impl Scan {
     }
 
     fn read_next(&mut self) -> Exchange<Timelines> {
-        if let Some(folder) = self.older_folders.pop() {
-            self.state = ScanState::ListOlderFolder(folder);
-            return Exchange::Send(match folder {
-                RESTORED => Request::ListFolders(folder.into()),
-                _ => Request::list_page(folder, 0),
-            });
-        }
         let Some(id) = self.pending.pop() else {
             return Exchange::Done(Timelines::new(
                 mem::take(&mut self.found),
@@ -356,17 +339,4 @@ fn next_page(folder: &str, page: &Response) -> Option<Request> {
         return None;
     }
     Some(Request::ListPage(folder.into(), names.iter().max()?.clone()))
-}
-
-/// Whether the listing of one of [`OLDER_FOLDERS`] shows a backup, and not another program's files.
-fn has_older_layout(folder: &str, listing: Response) -> bool {
-    match folder {
-        FULL => !FullCopy::listed(listing).is_empty(),
-        LOG => !LogChunk::listed(listing).is_empty(),
-        _ => {
-            let names = listing.names();
-            let mut children = names.iter().filter_map(|name| name.split_once('/'));
-            children.any(|(_, child)| child.parse::<u64>().is_ok())
-        }
-    }
 }

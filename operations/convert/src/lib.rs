@@ -2,5 +2,6 @@
 //!
 //! No other crate knows these formats. This one never writes them.
 
+pub mod backup;
 pub mod directory;
 pub mod state;

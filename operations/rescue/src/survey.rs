@@ -633,10 +633,6 @@ impl Survey {
 }
 
 fn unreadable_backup(error: WriteError) -> WriteError {
-    // It has advice of its own.
-    if matches!(error.downcast_ref(), Some(BackupError::Older(_))) {
-        return error;
-    }
     format!(
         "the backup may have newer writes, but cannot be read: {error}. To continue without it, \
          add --ignore-backup"

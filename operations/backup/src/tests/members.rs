@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use quorate_store::codec::OLDER_FORMAT_ADVICE;
 use quorate_store::{MemberChange, Replaced};
 
 use super::*;
@@ -263,22 +262,21 @@ fn a_leader_continues_after_all_its_objects_were_deleted_in_an_object_store() {
     assert_eq!(folders(&source).len(), 2);
 }
 
-/// The build that wrote the backup must still be able to restore it (BACKUP-15).
+/// BACKUP-15
 #[test]
-fn no_member_writes_to_a_location_with_an_older_backup() {
+fn a_leader_begins_its_timeline_beside_an_older_backup() {
     let source = one_write();
-    let mut owner = cluster(1);
-    assert_eq!(leader().round(&source, &mut owner), "");
-    let record = prefix_of(owner.id) + "record";
+    let mut earlier = cluster(1);
+    assert_eq!(leader().round(&source, &mut earlier), "");
+    let record = prefix_of(earlier.id) + "record";
     source.store.0.borrow_mut().insert(record, Err(|name| BackupError::Older(name.into())));
-    let objects = source.store.0.borrow().clone();
-    for mut owner in [owner, cluster(2)] {
-        for role in [MemberRole::Leader, MemberRole::Follower] {
-            let error = Process { role, ..leader() }.round(&source, &mut owner);
-            assert!(error.ends_with(OLDER_FORMAT_ADVICE), "{role:?}: {error}");
-            assert!(*source.store.0.borrow() == objects);
-        }
-    }
+    let older_objects = source.store.0.borrow().clone();
+    let mut process = leader();
+    assert_eq!(process.round(&source, &mut cluster(2)), "");
+    assert_eq!(process.writer.progress().invalid_object, None);
+    let objects = source.store.0.borrow();
+    assert!(objects.len() > older_objects.len());
+    assert!(older_objects.iter().all(|(name, object)| objects.get(name) == Some(object)));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! A backup in an older format is neither corrupt, nor absent, nor skipped (BACKUP-15).
+//! An object in an older format is neither corrupt, nor absent, unless its whole folder is older.
 
 use super::*;
 
@@ -13,19 +13,7 @@ fn assert_refused<T>(result: Result<T, BackupError>) {
 }
 
 #[test]
-fn the_older_layout_is_refused_also_beside_a_current_timeline() {
-    let catalog = Source::filled().catalog();
-    let copy = catalog.copies[0].name();
-    for name in [format!("restored/2/{copy}"), copy, catalog.log[0].name()] {
-        for source in [Source::new(), Source::filled()] {
-            source.location.put(&name, Vec::new()).unwrap();
-            assert_refused(source.location.survey());
-        }
-    }
-}
-
-#[test]
-fn an_older_timeline_is_refused_although_its_record_is_missing() {
+fn an_older_chunk_fails_the_survey_although_the_record_is_missing() {
     let source = Source::filled();
     source.break_object(&source.catalog().log[5].name(), older);
     assert_refused(source.location.survey());

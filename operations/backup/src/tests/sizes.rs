@@ -42,10 +42,9 @@ fn finding_after(damage: impl FnOnce(&Source, TimelineId)) -> String {
 
 #[test]
 fn backup_17_an_invalid_record_of_another_timeline_is_only_reported() {
-    let objects: [Result<Bytes, ReadError>; 4] = [
+    let objects: [Result<Bytes, ReadError>; 3] = [
         Ok("short".into()),
         Err(|name| BackupError::corrupt(name, "it is too large")),
-        Err(|name| BackupError::Older(name.into())),
         Err(|name| BackupError::Newer(name.into())),
     ];
     for object in objects {

@@ -374,8 +374,11 @@ async fn report_if_slow<T>(
 
 /// Whether a restore has failed for a reason that no retry changes.
 fn is_lost(error: &(dyn Error + 'static)) -> bool {
-    use BackupError::{Corrupt, IndexNotCovered, NoCopy, Older};
-    matches!(error.downcast_ref(), Some(Corrupt(..) | IndexNotCovered(_) | NoCopy | Older(_)))
+    use BackupError::{Corrupt, IndexNotCovered, NoCopy, Older, Unconvertible};
+    matches!(
+        error.downcast_ref(),
+        Some(Corrupt(..) | IndexNotCovered(_) | NoCopy | Older(_) | Unconvertible(_))
+    )
 }
 
 /// Not a blocking task of the runtime: a server that is asked to stop would wait for that.

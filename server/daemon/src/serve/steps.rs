@@ -130,7 +130,7 @@ impl Server<'_> {
                 };
                 let timeout = if has_timeout { BACKUP_TIMEOUT } else { Duration::MAX };
                 let reading = has_writes(backup.location, timeout);
-                let reading = async { Ok(Event::ReadBackup(reading.await?)) };
+                let reading = async { Ok(Event::ReadBackup(reading.await)) };
                 return self.unless_interrupted(reading).await;
             }
             Step::Join(directory, obstacle) => {
@@ -347,12 +347,8 @@ fn force_advice(refusal: Option<&Refusal>) -> &'static str {
 /// Whether a location has clients' writes, or why it cannot be read. Only its first response
 /// must arrive within `timeout`, because a long log takes long to list.
 ///
-/// A missing directory has none: the first leader creates it. Fails for a backup in an older
-/// format, which this server could neither restore nor continue.
-async fn has_writes(
-    location: Location,
-    timeout: Duration,
-) -> Result<Result<bool, String>, BackupError> {
+/// A missing directory has none: the first leader creates it.
+async fn has_writes(location: Location, timeout: Duration) -> Result<bool, String> {
     let probed = location.clone();
     let probe =
         blocking(move || probed.open_for_member()?.0.execute(Request::ListFolders(String::new())));
@@ -362,11 +358,10 @@ async fn has_writes(
         Err(_) => Err(BackupError::Store("it does not respond".to_owned())),
     };
     match result {
-        Ok(has_writes) => Ok(Ok(has_writes)),
-        Err(error @ BackupError::Older(_)) => Err(error),
-        Err(BackupError::Newer(_)) => Ok(Ok(true)),
-        Err(BackupError::NoDirectory(_)) => Ok(Ok(false)),
-        Err(error) => Ok(Err(error.to_string())),
+        Ok(has_writes) => Ok(has_writes),
+        Err(BackupError::Newer(_)) => Ok(true),
+        Err(BackupError::NoDirectory(_)) => Ok(false),
+        Err(error) => Err(error.to_string()),
     }
 }
 

@@ -13,12 +13,12 @@ use serde_json::json;
 use crate::older_peer::{OTHER_PROTOCOL, respond};
 
 /// The samples with segments of version 1 and 2.
-const FIRST: &str = "a7e519f6";
-const SECOND: &str = "66da0ce8";
+pub(crate) const FIRST: &str = "a7e519f6";
+pub(crate) const SECOND: &str = "66da0ce8";
 const KEPT: &str = "old-format-1";
 
 /// The contents of all files below a directory.
-fn files(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+pub(crate) fn files(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut files = BTreeMap::new();
     for path in walk(directory).expect("a directory") {
         let name = path.strip_prefix(directory).expect("a path in it").to_owned();

@@ -1,104 +1,109 @@
-//! A backup that version 0.1.0 has written gets one error, and no file changes (BACKUP-15).
+//! The backups of earlier builds serve like today's, and never change (BACKUP-15). `stored`
+//! restores them with `quorate restore`.
 
-use std::collections::BTreeMap;
-use std::fs;
-use std::path::PathBuf;
-use std::process::Command;
+use quorate_testkit::stored::{
+    ROOT_PASSWORD, Sample, UNDONE_KEY, assert_same, read_state, start_as_root,
+};
+use quorate_testkit::{Member, program, run, server, wait_until};
 
-use quorate_programs::workspace::{root, walk};
-use quorate_store::codec::OLDER_FORMAT_ADVICE;
-use quorate_testkit::{Member, Output, program, run};
-
-use crate::backup::wait_for_output;
+use crate::conversion::{FIRST, SECOND, files};
 use crate::join::servers;
 
-/// The contents of files, by their paths.
-type Files = BTreeMap<PathBuf, Vec<u8>>;
-
-/// Copies the sample to the member's directory `backup`.
-fn copy_sample(member: &Member) -> Files {
-    let sample = root().join("operations/backup-io/testdata/format-1");
-    run(Command::new("cp").arg("-R").arg(sample).arg(member.path("backup"))).success();
-    backup_files(member)
+fn backup_flag(sample: &Sample) -> String {
+    format!("--backup-to={}", sample.path("backup").display())
 }
 
-fn backup_files(member: &Member) -> Files {
-    let mut files = Files::new();
-    for path in walk(&member.path("backup")).expect("a directory") {
-        let content = fs::read(&path).expect("a readable file");
-        files.insert(path, content);
+fn list(sample: &Sample) -> String {
+    run(program("quorate").args(["restore", "--list", "--from"]).arg(sample.path("backup")))
+        .success()
+}
+
+/// Restores the sample's backup with these flags, and starts the member.
+fn restore(sample: &Sample, flags: &[&str]) -> Member {
+    let mut members = Member::group::<1>();
+    let mut restore = program("quorate");
+    restore.arg("restore").args(members[0].identity_flags()).args(flags);
+    restore.args(["--bump-revision=0", "--with-leased-keys", "--from"]);
+    run(restore.arg(sample.path("backup"))).success();
+    members[0].flags = vec!["--auto-compaction-retention=0".to_owned()];
+    start_as_root(&mut members);
+    let [member] = members;
+    member
+}
+
+fn wait_for_backup(member: &Member) {
+    let user = format!("--user=root:{ROOT_PASSWORD}");
+    wait_until("a verified backup", || member.ctl(&["backup", "verify", &user]).code == Some(0));
+}
+
+fn check_new_backup_beside(name: &str) {
+    let sample = Sample::unpack(name);
+    let old_files = files(&sample.path("backup"));
+    let [_, follower, leader] = sample.members(&server());
+    let mut members = [follower, leader];
+    for member in &mut members {
+        member.flags.extend([backup_flag(&sample), "--backup-retention=1s".to_owned()]);
     }
-    files
-}
+    start_as_root(&mut members);
+    let revision = members[0].put("/new", "a write of the converted cluster");
+    wait_until("the upload", || {
+        let text = list(&sample);
+        text.contains("(replaced)") && text.contains(&format!("to revision {revision} "))
+    });
+    wait_for_backup(&members[0]);
+    drop(members);
 
-fn key_flag(member: &Member) -> String {
-    format!("--backup-key-file={}", member.path("backup/key").display())
-}
-
-fn restart_with_backup(member: &mut Member) {
-    let location = format!("--backup-to={}", member.path("backup").display());
-    member.flags.extend([location, key_flag(member)]);
-    member.restart();
-}
-
-#[track_caller]
-fn assert_refused(output: Output) {
-    let text = output.failure();
-    assert!(text.contains(OLDER_FORMAT_ADVICE), "{text}");
+    let all_files = files(&sample.path("backup"));
+    assert!(old_files.iter().all(|(name, content)| all_files.get(name) == Some(content)));
+    assert!(restore(&sample, &[]).get("/new").is_some());
+    let text = list(&sample);
+    let heading = text.lines().find(|line| line.contains("(replaced)")).expect("the old backup");
+    let id = heading.split(' ').nth(1).expect("an id");
+    let old = restore(&sample, &["--timeline", id]);
+    assert_same(&read_state(&old), &sample.text("state.txt"), "the old backup");
 }
 
 #[test]
-fn the_tools_refuse_it() {
-    let [member] = Member::group();
-    let before = copy_sample(&member);
-    fs::create_dir(member.path("empty")).unwrap();
-    for line in [
-        "restore --from=backup --list",
-        "restore --from=backup --data-dir=restored",
-        "restore --from=backup --data-dir=restored --continue-backup --backup-to=backup",
-        "rescue --from=backup --data-dir=empty --apply --lost=m0",
-    ] {
-        let mut command = program("quorate");
-        command.args(line.split(' ')).arg(key_flag(&member)).current_dir(member.path(""));
-        assert_refused(run(&mut command));
+fn a_converted_cluster_of_0_1_0_begins_a_new_backup_beside_its_old_one() {
+    check_new_backup_beside(FIRST);
+}
+
+#[test]
+fn a_converted_cluster_of_66da0ce8_begins_a_new_backup_beside_its_old_one() {
+    check_new_backup_beside(SECOND);
+}
+
+#[test]
+fn an_empty_server_restores_it_and_continues_beside_it() {
+    let sample = Sample::unpack(FIRST);
+    let mut members = servers::<1>(&["--cluster-size=1", "--restore-if-empty"]);
+    members[0].flags.push(backup_flag(&sample));
+    start_as_root(&mut members);
+    assert!(members[0].get(UNDONE_KEY).is_some());
+    wait_for_backup(&members[0]);
+    let text = list(&sample);
+    assert!(text.contains("c000000000000001 (replaced)"), "{text}");
+}
+
+#[test]
+fn an_empty_static_server_forms_no_cluster_beside_it() {
+    let sample = Sample::unpack(SECOND);
+    let before = files(&sample.path("backup"));
+    let [mut member] = Member::group();
+    member.start(&[&backup_flag(&sample)]);
+    member.process().wait_for_log("its backup location has data");
+    assert!(!member.data_dir().join("identity").exists());
+    assert!(files(&sample.path("backup")) == before);
+}
+
+#[test]
+fn a_key_is_read_from_it_only_with_the_right_key_file() {
+    for name in [FIRST, SECOND] {
+        let sample = Sample::unpack(name);
+        let mut get = program("quoratectl");
+        get.args(["get", UNDONE_KEY, "--from-backup=encrypted-backup"])
+            .current_dir(sample.path(""));
+        run(&mut get).assert_refusal("the backup is encrypted");
+        assert!(run(get.arg("--backup-key-file=backup.key")).success().contains(UNDONE_KEY));
     }
-    let location = format!("--from-backup={}", member.path("backup").display());
-    assert_refused(member.ctl(&["get", "k", &location, &key_flag(&member)]));
-    assert!(backup_files(&member) == before);
-}
-
-#[test]
-fn an_empty_static_server_exits() {
-    let [mut member] = Member::group();
-    let before = copy_sample(&member);
-    let location = format!("--backup-to={}", member.path("backup").display());
-    member.start(&[&location, &key_flag(&member)]);
-    assert_refused(member.process().wait());
-    assert!(backup_files(&member) == before);
-}
-
-#[test]
-fn an_empty_server_with_join_neither_restores_it_nor_forms_a_cluster() {
-    let [mut member] = servers(&["--cluster-size=1", "--restore-if-empty"]);
-    let before = copy_sample(&member);
-    restart_with_backup(&mut member);
-    member.process().wait_for_log(OLDER_FORMAT_ADVICE);
-    assert!(member.log().contains("not a member yet"), "{}", member.log());
-    assert!(backup_files(&member) == before);
-}
-
-#[test]
-fn a_leader_serves_and_reports_it() {
-    let [mut member] = Member::group();
-    member.start(&[]);
-    member.wait_ready();
-    let before = copy_sample(&member);
-    member.flags.push("--backup-retention=1s".to_owned());
-    restart_with_backup(&mut member);
-    member.wait_ready();
-    member.put("key", "value");
-    wait_for_output(&member, "status", OLDER_FORMAT_ADVICE);
-    assert_refused(member.ctl(&["backup", "verify"]));
-    member.stop();
-    assert!(backup_files(&member) == before);
 }

@@ -101,3 +101,13 @@ fn revert_undo(member: &Member) {
     let revision = format!("--revision={}", int(&response["kvs"][0]["mod_revision"]));
     member.ctl(&["undo", &revision, "--yes", &format!("--user=root:{ROOT_PASSWORD}")]).success();
 }
+
+#[test]
+fn backups_of_a7e519f6_are_restored() {
+    check_backups("a7e519f6");
+}
+
+#[test]
+fn backups_of_66da0ce8_are_restored() {
+    check_backups("66da0ce8");
+}
