@@ -15,6 +15,8 @@ mod checkpoint;
 mod error;
 mod header;
 mod log;
+#[cfg(test)]
+mod samples;
 mod segment;
 #[cfg(test)]
 mod tests;
