@@ -302,7 +302,7 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::CutsOverWithoutComparison => (Migration, 36),
         Bug::CompleteBeforeCompaction => (Migration, 1822),
         Bug::PipelinesAcrossCompaction => (Migration, 3385),
-        Bug::ReturnsWithExpiredLease => (Migration, 11598),
+        Bug::ReturnsWithExpiredLease => (Migration, 10588),
         Bug::KeepsWindow => (Migration, 515),
 
         // Members.
