@@ -11,6 +11,7 @@ use quorate_programs::search_path;
 use quorate_programs::workspace::walk;
 use tempfile::TempDir;
 
+use crate::stored::{NAMES, Sample, WORK_DIR};
 use crate::{Output, Port, Process, program_path, run, scratch, wait_for, wait_until};
 
 /// The machines `127.0.0.1`, `127.0.0.2` and so on. Methods take their positions, from 0.
@@ -18,8 +19,9 @@ pub struct InitCluster {
     /// Declared first, so that they are killed before their directory is deleted.
     servers: Vec<Option<Process>>,
     client: Port,
-    /// Reserved until the end.
-    _peer: Port,
+    peer: Port,
+    /// The environment of all programs.
+    variables: Vec<(&'static str, String)>,
     scratch: TempDir,
 }
 
@@ -43,25 +45,53 @@ impl InitCluster {
     /// Creates the folders of `size` machines, starts them, and waits until all are voters.
     #[track_caller]
     pub fn form(size: usize) -> Self {
-        let client = Port::reserve();
-        let peer = Port::reserve();
-        let peer_port = format!(":{}", peer.number);
-        let servers = (0..size).map(|_| None).collect();
-        let mut cluster = Self { servers, client, _peer: peer, scratch: scratch() };
+        let mut cluster = Self::new(size, Vec::new());
         let hosts = (0..size).map(Self::host).collect::<Vec<_>>().join(",");
         cluster
             .shell(&format!("quorate init --hosts={hosts} --backup-to=\"$PWD/backup\""))
             .success();
-        for path in walk(&cluster.path("cluster")).expect("the folders") {
-            let text = fs::read_to_string(&path).expect("a text file");
-            // Through a placeholder, because the first new port may begin with 2380.
-            let text = text.replace(":2380", ":PEER");
-            let text = text.replace(":2379", &format!(":{}", cluster.client.number));
-            fs::write(path, text.replace(":PEER", &peer_port)).expect("a writable file");
-        }
-        cluster.start_all();
-        cluster.wait_complete();
+        cluster.start_on_reserved_ports();
         cluster
+    }
+
+    /// As [`Self::form`], but takes the folders out of a sample. All programs get `variables`.
+    #[track_caller]
+    pub fn of_sample(sample: &Sample, variables: Vec<(&'static str, String)>) -> Self {
+        let mut cluster = Self::new(NAMES.len(), variables);
+        fs::rename(sample.path("cluster"), cluster.path("cluster")).expect("the files of init");
+        // `init` has created the backup location, but a sample does not contain it.
+        fs::create_dir(cluster.path("backup")).expect("a new directory");
+        let work_dir = cluster.scratch.path().display();
+        cluster.replace_in_files(&format!("={WORK_DIR}/"), &format!("={work_dir}/"));
+        cluster.start_on_reserved_ports();
+        cluster
+    }
+
+    fn new(size: usize, variables: Vec<(&'static str, String)>) -> Self {
+        Self {
+            servers: (0..size).map(|_| None).collect(),
+            client: Port::reserve(),
+            peer: Port::reserve(),
+            variables,
+            scratch: scratch(),
+        }
+    }
+
+    #[track_caller]
+    fn start_on_reserved_ports(&mut self) {
+        // Through a placeholder, because the first new port may begin with 2380.
+        self.replace_in_files(":2380", ":PEER");
+        self.replace_in_files(":2379", &format!(":{}", self.client.number));
+        self.replace_in_files(":PEER", &format!(":{}", self.peer.number));
+        self.start_all();
+        self.wait_complete();
+    }
+
+    fn replace_in_files(&self, old: &str, new: &str) {
+        for path in walk(&self.path("cluster")).expect("the folders") {
+            let text = fs::read_to_string(&path).expect("a text file");
+            fs::write(path, text.replace(old, new)).expect("a writable file");
+        }
     }
 
     /// The address of a machine, which is also its name.
@@ -129,6 +159,7 @@ impl InitCluster {
         let mut shell = Command::new("sh");
         shell.args(["-ec", script]).current_dir(self.scratch.path());
         shell.env("PATH", search_path(&programs.each_ref().map(Path::new)));
+        shell.envs(self.variables.iter().cloned());
         shell
     }
 

@@ -39,6 +39,8 @@ mod shutdown;
 mod small_site;
 mod startup;
 mod stored;
+#[cfg(target_os = "linux")]
+mod stored_init;
 mod times;
 mod undo;
 #[cfg(target_os = "linux")]

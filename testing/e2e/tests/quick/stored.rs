@@ -5,6 +5,7 @@ use std::fs;
 
 use crc_fast::{CrcAlgorithm, checksum};
 use quorate_programs::workspace::{root, walk};
+use quorate_store::command::FORMAT;
 use quorate_testkit::stored::{
     MISTAKE, ROOT_PASSWORD, Sample, UNDONE_KEY, archive, assert_same, read_members, read_state,
     start_as_root,
@@ -18,6 +19,7 @@ const SAMPLES: &[(&str, u64)] = &[
     ("a7e519f6", 0x98e9_6270_483f_ca4c),
     ("66da0ce8", 0x4104_33e2_930e_bb04),
     ("377386695", 0x04c0_fb0e_9ca9_c1ff),
+    ("format-7", 0x9c29_d024_baca_45fa),
 ];
 
 #[test]
@@ -32,8 +34,28 @@ fn no_sample_has_changed() {
 }
 
 #[test]
+fn the_newest_data_format_has_a_sample() {
+    let name = format!("format-{FORMAT}");
+    assert!(archive(&name).exists(), "add the sample {name}: see docs/formats/versions.md");
+    let sample = Sample::unpack(&name);
+    let mut members = sample.members(&server());
+    start_as_root(&mut members);
+    assert_eq!(members[0].metric("quorate_data_format"), Some(FORMAT.into()));
+}
+
+#[test]
+fn directories_of_a7e519f6_open() {
+    check_directories("a7e519f6");
+}
+
+#[test]
 fn the_snapshot_of_a7e519f6_is_restored() {
     check_snapshot("a7e519f6");
+}
+
+#[test]
+fn directories_of_66da0ce8_open() {
+    check_directories("66da0ce8");
 }
 
 #[test]
@@ -54,6 +76,21 @@ fn backups_of_377386695_are_restored() {
 #[test]
 fn the_snapshot_of_377386695_is_restored() {
     check_snapshot("377386695");
+}
+
+#[test]
+fn directories_of_format_7_open() {
+    check_directories("format-7");
+}
+
+#[test]
+fn backups_of_format_7_are_restored() {
+    check_backups("format-7");
+}
+
+#[test]
+fn the_snapshot_of_format_7_is_restored() {
+    check_snapshot("format-7");
 }
 
 fn check_directories(name: &str) {
