@@ -13,7 +13,8 @@ const CONFIG: Config = Config::fixed(4096);
 
 fn new_directory() -> (MemoryDisk, Identity) {
     let disk = MemoryDisk::default();
-    let identity = Identity::create(&disk, CONFIG, *b"0123456789abcdef", 2, 3).unwrap();
+    let identity =
+        Identity::create(&disk, CONFIG, *b"0123456789abcdef", 2, 3).expect("an empty disk");
     (disk, identity)
 }
 

@@ -80,10 +80,10 @@ impl Results {
         let mut log = SeededLog::default();
         for index in 2..=COMMANDS {
             let data = commands.entry(state_machine.state());
-            let kind = Command::kind_of(&data).unwrap();
+            let kind = Command::kind_of(&data).expect("a command");
             let location = Some(EntryAt { segment: log.append(data.clone()), offset: 0 });
             let entry = Committed { index, term: 2 + index / 150, data, location };
-            let applied = state_machine.apply(&[entry], &log).unwrap();
+            let applied = state_machine.apply(&[entry], &log).expect("a valid command");
             let (_, outcome) = &applied.outcomes[0];
             *self.successes_by_kind.entry(kind).or_default() += u64::from(outcome.result.is_ok());
             self.effects.push(outcome.result.is_ok().into());
@@ -103,22 +103,29 @@ impl Results {
 
         let mut sending = Sending::begin(state_machine, HoldPurpose::Transfer);
         self.heads.extend(sending.head());
-        while sending.frame(state_machine, log, 1 << 20, 1 << 20, &mut self.frames).unwrap() {}
-        self.frames.extend(sending.end().unwrap());
+        while sending
+            .frame(state_machine, log, 1 << 20, 1 << 20, &mut self.frames)
+            .expect("readable values")
+        {}
+        self.frames.extend(sending.end().expect("all frames were sent"));
     }
 
     fn export(&mut self, state_machine: &StateMachine, log: &SeededLog) {
         if state_machine.store().is_incomplete() {
             return;
         }
-        let file = NamedTempFile::new().unwrap();
-        export(state_machine, log, file.path(), file.reopen().unwrap()).unwrap();
-        let database = open(file.path(), HashCheck::IfPresent).unwrap();
+        let file = NamedTempFile::new().expect("a temporary file");
+        export(state_machine, log, file.path(), file.reopen().expect("the same file"))
+            .expect("a complete state");
+        let database = open(file.path(), HashCheck::IfPresent).expect("a valid snapshot");
         for name in BUCKETS {
-            let bucket = database.bucket(name.as_bytes()).unwrap().unwrap();
-            let mut items = database.items(&bucket).unwrap();
+            let bucket = database
+                .bucket(name.as_bytes())
+                .expect("a valid snapshot")
+                .expect("the bucket exists");
+            let mut items = database.items(&bucket).expect("a valid bucket");
             let bytes = self.items_by_bucket.entry(name).or_default();
-            while let Some(item) = items.next().unwrap() {
+            while let Some(item) = items.next().expect("a valid item") {
                 bytes.bytes(item.key);
                 bytes.bytes(item.value);
             }
