@@ -1,6 +1,6 @@
 //! Frozen samples of what earlier builds have stored, in `testdata/stored`.
 //!
-//! A sample is one archive, which [`write`] creates once with the programs of one build:
+//! A sample is one archive, which [`write()`] creates once with the programs of one build:
 //!
 //! | path | content |
 //! |---|---|
