@@ -136,7 +136,7 @@ refused";
 
 /// There is a new version of the package.
 const NEXT: &str = "\
-all$ rm quorate_*.deb
+all$ mkdir previous && mv quorate_*.deb previous
 all$ ln -s /next/*.deb .";
 
 /// A majority of the members ends, and the third notices that it has no quorum.

@@ -54,6 +54,12 @@ all$ quorate restore --from backup.db --data-dir=/var/lib/quorate $(cat bump)",
 /// The cluster is upgraded, as the released guide says.
 const UPGRADE: [Step; 1] = [("upgrade", Part::All, NEW_PACKAGE)];
 
+/// With today's guide, it goes back to the release, and forward again.
+const ROLLBACK_AND_UPGRADE: [Step; 2] = [
+    ("upgrade", Part::From("## Roll back"), ""),
+    ("upgrade", Part::Between("## Upgrade each member", "## Finish the upgrade"), ""),
+];
+
 /// Its life continues in the old data format.
 const AFTER_UPGRADE: [Step; 4] = [
     ("cluster", Part::From("## Replace a machine"), INSTALL_CHECKS_AND_LOSS),
@@ -87,7 +93,7 @@ $ rm -rf /var/lib/quorate
 $ systemctl start quorate";
 
 const NEW_PACKAGE: &str = "\
-all$ rm quorate_*.deb
+all$ mkdir previous && mv quorate_*.deb previous
 all$ ln -s /packages/quorate_*.deb .";
 
 #[test]
@@ -105,6 +111,9 @@ fn the_commands_of_the_released_guide_work_with_this_build() -> Result<()> {
     guide.follow_on_new_systems(&installation)?;
     guide.follow(&cluster(&installation, 5)?, &[], &SINGLE_SERVER)?;
     let systems = upgraded_cluster(&mut guide, &installation)?;
+    let mut todays_guide = Guide::new(|page| Ok(fs::read_to_string(root().join(page))?));
+    todays_guide.follow(&systems, &FIRST_MEMBERS, &ROLLBACK_AND_UPGRADE)?;
+    ensure!(todays_guide.differences == 0, "the rollback does not print what today's guide says");
     guide.follow(&systems, &MEMBERS_AFTER_REPLACEMENT, &AFTER_UPGRADE)?;
     drop(systems);
     let systems = upgraded_cluster(&mut guide, &installation)?;
