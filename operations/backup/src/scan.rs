@@ -284,6 +284,10 @@ impl Scan {
         {
             self.current.key_error = Some(reason);
         }
+        // Only a restore of this timeline must fail (BACKUP-17).
+        if let Err(BackupError::Unconvertible(_)) = response {
+            return Ok(None);
+        }
         Ok(if_readable(response)?.and_then(Response::object))
     }
 

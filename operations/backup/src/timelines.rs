@@ -426,8 +426,11 @@ impl Repository {
         }
         let start = catalog.copies.first().ok_or(BackupError::NoCopy)?.point;
         let Timeline { first_revision, ancestors, replaced, .. } = &chosen.timeline;
+        // A converted cluster continues the revisions of the older backup that it replaces.
+        let is_continuation = *first_revision == 0;
         let is_earlier = match at {
             RecoveryTarget::Latest => false,
+            RecoveryTarget::Revision(revision) if is_continuation => revision < start.revision,
             RecoveryTarget::Revision(revision) => revision < *first_revision,
             RecoveryTarget::Time(time) => time < start.time,
         };
@@ -445,6 +448,9 @@ impl Repository {
             if catalog.covers(at) {
                 return Ok((id, catalog));
             }
+        }
+        if is_continuation {
+            return Ok((chosen.id(), catalog));
         }
         Err(BackupError::NoTimelineAt(at))
     }

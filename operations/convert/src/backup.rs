@@ -16,8 +16,8 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use quorate_backup::{
-    BackupError, MAX_TIMELINES, ObjectStore, Record, Repository, Request, Response, SizeLimit,
-    StoreResult, prefix_of, timeline_of,
+    BackupError, FullCopy, MAX_TIMELINES, ObjectStore, Record, Repository, Request, Response,
+    SizeLimit, StoreResult, prefix_of, timeline_of,
 };
 use quorate_store::{Replaced, TimelineId};
 
@@ -93,11 +93,13 @@ impl ConvertingStore {
                 continue;
             }
             // A conversion keeps the log's indexes. A cluster that has gone back to the old build
-            // continues its old backup beyond this copy.
+            // may still be at a lower index, so the times must agree, too. A wrong clock then
+            // leaves the choice to the operator.
             let copies = self.current.timeline(id).copies()?;
-            let last_index = folder.end()?.index;
-            if copies.first().is_some_and(|copy| last_index <= copy.point.index) {
-                let replaced = Replaced { id: folder.id, client_writes: last_index };
+            let Some(FullCopy { point: start, .. }) = copies.first() else { continue };
+            let end = folder.end()?;
+            if end.index <= start.index && end.time <= start.time {
+                let replaced = Replaced { id: folder.id, client_writes: end.index };
                 record.timeline.replaced.push(replaced);
             }
         }

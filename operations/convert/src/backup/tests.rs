@@ -164,6 +164,32 @@ fn only_its_own_cluster_replaces_an_old_backup_by_continuing_it() {
     }
 }
 
+/// CONVERT-8
+#[test]
+fn an_old_backup_that_was_continued_after_a_rollback_is_not_replaced() {
+    let mut objects = Objects::default();
+    objects.add_numbered("", 10);
+    objects.add_current(CLUSTER, 500);
+    objects.0.insert(format!("full/{:020}-11-2-1-1", 11), (true, vec![0; 8]));
+    assert_eq!(objects.open_timelines(), [FIRST, NEW]);
+}
+
+#[test]
+fn a_revision_from_before_the_conversion_is_taken_from_the_old_backup() {
+    let mut objects = Objects::default();
+    objects.add_numbered("", 10);
+    objects.add_chunk("", 11, &[]);
+    objects.add_current(CLUSTER, 20);
+    let location = objects.location();
+    let timelines = location.timelines().unwrap();
+    // The history in the first new copy may have revision 15.
+    for (revision, expected) in [(11, FIRST), (15, NEW), (20, NEW)] {
+        let (id, _) =
+            location.select(&timelines, None, RecoveryTarget::Revision(revision)).unwrap();
+        assert_eq!(id, expected, "{revision}");
+    }
+}
+
 /// CONVERT-7
 #[test]
 fn an_old_backup_is_read_only() {
@@ -176,10 +202,13 @@ fn an_old_backup_is_read_only() {
 }
 
 #[test]
-fn a_command_of_a_tenant_is_refused_and_not_taken_for_corrupt() {
+fn a_command_of_a_tenant_fails_only_the_reader_of_its_chunk() {
     let mut objects = Objects::default();
     objects.add_numbered("", 10);
     objects.add_chunk("", 11, &[5; 50]);
-    let error = objects.location().timelines().map(drop).unwrap_err();
+    let location = objects.location();
+    assert_eq!(location.timelines().unwrap().iter().count(), 1);
+    let folder = location.timeline(FIRST);
+    let error = folder.entries_of(&folder.catalog().unwrap().log[0]).unwrap_err();
     assert!(matches!(&error, BackupError::Unconvertible(reason) if reason.contains("tenants")));
 }
