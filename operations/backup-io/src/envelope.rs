@@ -5,14 +5,13 @@ use std::ops::Range;
 use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
 use aws_lc_rs::hmac;
 use bytes::Bytes;
-use quorate_backup::{BackupError, SizeLimit};
+use quorate_backup::{BackupError, FORMAT, SizeLimit};
 use quorate_convert::backup as older;
 
 use crate::buffer::{Buffer, ReserveMemory};
 use crate::compression::{compress, content_bytes, decompress_into};
 
 const MAGIC: &[u8] = b"QRTBACK\0";
-const FORMAT: u8 = 4;
 /// The bits of the byte that follows the format.
 const ENCRYPTED: u8 = 1;
 const COMPRESSED: u8 = 2;

@@ -40,6 +40,16 @@ fn get(repository: &Repository, name: &str) -> Result<Bytes, BackupError> {
     }
 }
 
+/// An encrypted object has a random nonce, so the samples cover that.
+#[test]
+fn the_envelope_keeps_its_bytes() {
+    let directory = TempDir::new().unwrap();
+    put(&open(&directory, None), "record", b"content");
+    let stored = fs::read(directory.path().join("record")).unwrap();
+    let number = format!("backup {}", quorate_backup::FORMAT);
+    quorate_encodings::check(&number, "envelope", |section| section.bytes("plain", &stored));
+}
+
 #[test]
 fn an_object_that_was_forged_without_the_key_is_reported_as_tampering() {
     let directory = TempDir::new().unwrap();

@@ -90,5 +90,8 @@ pub use timelines::{Folder, Timelines};
 pub use verify::{Verified, verify};
 pub use writer::BackupWriter;
 
+/// The format version in each object. It covers the names and the contents of all of them.
+pub const FORMAT: u8 = 4;
+
 #[cfg(test)]
 mod tests;

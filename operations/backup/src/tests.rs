@@ -21,6 +21,7 @@ use crate::log::{LogEntries, Trailer};
 use crate::resume::TailListing;
 
 mod clocks;
+mod encodings;
 mod gaps;
 mod limits;
 mod location_use;
