@@ -117,15 +117,25 @@ impl LogError {
 
 /// The format version of the files.
 pub const FORMAT_VERSION: u32 = 4;
-/// The version of an identity whose log may have commands of format 7. The layout is the same, but
-/// a build that cannot apply these commands refuses the directory before it changes anything.
-pub const UPGRADED_VERSION: u32 = 5;
+/// The newest version of an identity: see [`identity_version`].
+pub const UPGRADED_VERSION: u32 = 6;
+
+/// The version of an identity whose log may have commands of this data format. The layout is the
+/// same, but a build that cannot apply these commands refuses the directory before it changes
+/// anything.
+pub const fn identity_version(data_format: u8) -> u32 {
+    match data_format {
+        ..7 => FORMAT_VERSION,
+        7 => 5,
+        8.. => UPGRADED_VERSION,
+    }
+}
 
 /// Checks the version in a header whose checksum is correct.
 pub(crate) fn check_version(file: &str, found: u32) -> Result<(), LogError> {
     let file = String::from(file);
     match found {
-        FORMAT_VERSION | UPGRADED_VERSION => Ok(()),
+        FORMAT_VERSION..=UPGRADED_VERSION => Ok(()),
         ..FORMAT_VERSION => Err(LogError::Older { file, found }),
         _ => Err(LogError::Newer { file, found }),
     }

@@ -14,7 +14,7 @@ use crate::checkpoint::{list_checkpoints, remove_unfinished};
 use crate::directory_id::DirectoryId;
 use crate::disk::{Disk, DiskError, DiskErrorKind, file_exists, replace_file};
 use crate::end_record::EndRecord;
-use crate::error::{Corrupt, FORMAT_VERSION, LogError, UPGRADED_VERSION};
+use crate::error::{Corrupt, FORMAT_VERSION, LogError, identity_version};
 use crate::identity_file::{Identity, NAME};
 use crate::names::{END_RECORD_FILE, checkpoint_name};
 use crate::position::SEGMENT_HEAD;
@@ -134,16 +134,17 @@ impl Identity {
         Ok(())
     }
 
-    /// Gives the directory [`UPGRADED_VERSION`], durably, unless it has that already.
+    /// Raises the version to the [`identity_version`] of a data format, durably.
     ///
     /// # Errors
     /// As [`Self::increase_incarnation`], and if the identity is missing or corrupt.
-    pub fn upgrade_version<D: Disk>(disk: &D) -> Result<(), LogError> {
+    pub fn upgrade_version<D: Disk>(disk: &D, data_format: u8) -> Result<(), LogError> {
         let identity = Self::read(disk)?.ok_or(Corrupt::new(NAME, 0, "the file is missing"))?;
-        if identity.version == UPGRADED_VERSION {
+        let version = identity_version(data_format);
+        if identity.version >= version {
             return Ok(());
         }
-        Self { version: UPGRADED_VERSION, ..identity }.save(disk)
+        Self { version, ..identity }.save(disk)
     }
 
     fn save<D: Disk>(&self, disk: &D) -> Result<(), LogError> {

@@ -17,7 +17,7 @@ pub(crate) const CRC_AT: usize = 52;
 /// The identity file.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Identity {
-    /// [`crate::FORMAT_VERSION`] or [`crate::UPGRADED_VERSION`].
+    /// See [`crate::identity_version`].
     pub version: u32,
     /// The directory's random id.
     pub directory: DirectoryId,

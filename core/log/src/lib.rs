@@ -170,7 +170,7 @@ pub use checkpoint::{CheckpointHead, CheckpointWriter, remove_unfinished_checkpo
 pub use defrag_record::{DEFRAG_FILE, DefragRecord};
 pub use directory_id::DirectoryId;
 pub use disk::{Disk, DiskError, DiskErrorKind, file_exists, read_file, replace_file};
-pub use error::{Corrupt, FORMAT_VERSION, LogError, UPGRADED_VERSION};
+pub use error::{Corrupt, FORMAT_VERSION, LogError, UPGRADED_VERSION, identity_version};
 pub use files::{Files, ReadFiles};
 pub use format::check_format;
 pub use identity_file::Identity;

@@ -188,8 +188,8 @@ pub struct LogWriter<D: Disk, F> {
     has_recycled: bool,
     /// An unfinished job may replace the file of the next segment, even if that is prepared.
     may_replace_next: bool,
-    /// The directory is known to have [`quorate_log::UPGRADED_VERSION`].
-    is_upgraded: bool,
+    /// The directory is known to have the [`quorate_log::identity_version`] of this data format.
+    directory_format: u8,
 }
 
 impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
@@ -204,7 +204,7 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
             is_marked: false,
             has_recycled: true,
             may_replace_next: false,
-            is_upgraded: false,
+            directory_format: FIRST_FORMAT,
         };
         writer.prepare_ahead();
         writer
@@ -387,21 +387,16 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
 
     /// Closes the directory to older builds before it has an entry or a state that they cannot read
     /// (LOGWRITER-2).
-    fn upgrade_directory_for(
-        &mut self,
-        mut formats: impl Iterator<Item = u8>,
-    ) -> Result<(), LogError> {
+    fn upgrade_directory_for(&mut self, formats: impl Iterator<Item = u8>) -> Result<(), LogError> {
         if planted!(OldBuildOpensNewFormat) {
             return Ok(());
         }
-        if self.is_upgraded {
-            return Ok(());
-        }
-        if formats.any(|format| format > FIRST_FORMAT) {
+        let format = formats.max().unwrap_or(FIRST_FORMAT);
+        if format > self.directory_format {
             // The write may use the reserve, as the jobs do.
             self.await_prepared();
-            Identity::upgrade_version(self.journal.disk())?;
-            self.is_upgraded = true;
+            Identity::upgrade_version(self.journal.disk(), format)?;
+            self.directory_format = format;
         }
         Ok(())
     }

@@ -123,7 +123,7 @@ pub fn begin_restored<D: Disk>(
     time: ClusterTime,
 ) -> Result<CheckpointWriter<D>, LogError> {
     if format > FIRST_FORMAT {
-        Identity::upgrade_version(journal.disk())?;
+        Identity::upgrade_version(journal.disk(), format)?;
     }
     let index = RESTORED_INDEX;
     let term = 1;

@@ -9,7 +9,7 @@
 //! Source: docs/decisions/033-consent.md.
 
 /// The newest format that this build reads. A new cluster uses it. Format 5 is retired (020).
-pub const FORMAT: u8 = 7;
+pub const FORMAT: u8 = 8;
 
 /// The format of a cluster that has never had a later one. Every peer reads it.
 pub const FIRST_FORMAT: u8 = 6;

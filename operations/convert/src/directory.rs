@@ -191,7 +191,7 @@ impl<D: Disk> OldMember<D> {
     /// Writes the state like one that another member has sent: no log leads to it.
     fn write_checkpoint<N: Disk>(&mut self, journal: &mut Journal<N>) -> Result<(), LogError> {
         let target = journal.disk().clone();
-        Identity::upgrade_version(&target)?;
+        Identity::upgrade_version(&target, crate::state::DATA_FORMAT)?;
         let position = journal.install(self.hard.commit, self.hard)?;
         let walk = Walk::begin(&mut self.state_machine, HoldPurpose::Checkpoint);
         let mut job = CheckpointJob::begin(target, journal.directory(), walk, position)?;

@@ -18,7 +18,7 @@ use quorate_store::{Ancestry, KeyVersion, Loader, Requester, key_row, key_versio
 
 /// The data format of a converted state. No older build reads it, so it needs no consent. It does
 /// not follow later formats, because the members of a cluster may convert with different builds.
-const DATA_FORMAT: u8 = 7;
+pub(crate) const DATA_FORMAT: u8 = 7;
 /// The newest format that the old builds wrote.
 const MAX_OLD_FORMAT: u8 = 6;
 /// The format of all commands of tenants, and of no others.

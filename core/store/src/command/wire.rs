@@ -95,8 +95,11 @@ impl Proposal {
         // committed.
         let command = Command::decode(bytes)?;
         let mut bytes = bytes.to_vec();
-        // An earlier leader may have raised the format, and its log may be lost since.
-        bytes[0] = command.operation.format();
+        // An earlier leader may have raised the format, and its log may be lost since. A consent
+        // keeps its own: the operator of an older build has not agreed to this build's format.
+        if command.operation != Operation::UpgradeFormat {
+            bytes[0] = command.operation.format();
+        }
         Ok(Self::with(bytes, &command.operation))
     }
 

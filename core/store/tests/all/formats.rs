@@ -68,13 +68,15 @@ fn command_encoding_is_stable() {
 fn commands_of_format_7_are_stable() {
     let token_hash = 0x0123_4567_89ab_cdef_0011_2233_4455_6677;
     let login = HashedLogin { user: "al".into(), token_hash, revision: 9 };
-    commands_are(
-        Golden::open("golden_v7/commands"),
-        vec![
-            ("consent", Operation::UpgradeFormat),
-            ("log in with a hash", Operation::Auth(Change::HashedLogin(login))),
-        ],
-    );
+    let mut golden = Golden::open("golden_v7/commands");
+    // This build consents only to its own format, but may get an older build's consent forwarded.
+    let mut consent = Proposal::new(ID, WALL, &Operation::UpgradeFormat).stamp(TIME).to_vec();
+    consent[0] = 7;
+    let consent = Bytes::from(consent);
+    let stored = golden.line("consent", &consent);
+    assert_eq!(stored, consent);
+    assert_eq!(Proposal::received(&stored).unwrap().format(), 7);
+    commands_are(golden, vec![("log in with a hash", Operation::Auth(Change::HashedLogin(login)))]);
 }
 
 /// The txn with which Kubernetes updates an object.

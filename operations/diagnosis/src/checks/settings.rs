@@ -61,6 +61,13 @@ pub(super) fn difference(
     Some(check.warning(problem, action))
 }
 
+/// The faults that remain until a cluster has a data format.
+const FIXED_BY_FORMAT: &[(u32, &str)] = &[
+    (7, "its log and its backup contain valid login tokens"),
+    (7, "a full quota ends v2 locks"),
+    (7, "`auth enable` cannot end guest access"),
+];
+
 /// The cluster writes an older data format than a member could.
 fn unfinished_upgrade(cluster: &Cluster<'_>) -> Option<Finding> {
     // A member that lags, or has no state yet, does not know the cluster's format.
@@ -69,11 +76,15 @@ fn unfinished_upgrade(cluster: &Cluster<'_>) -> Option<Finding> {
     if format == 0 || format >= max_format {
         return None;
     }
-    let problem = format!(
+    let waiting = FIXED_BY_FORMAT.iter().filter(|(fixed_by, _)| *fixed_by > format);
+    let faults: Vec<_> = waiting.map(|(_, fault)| *fault).collect();
+    let mut problem = format!(
         "the upgrade is not finished: the cluster writes data format {format}, not {max_format}, so \
-         that it can be rolled back. Until then, its log and its backup contain valid login tokens, \
-         a full quota ends v2 locks, and `auth enable` cannot end guest access"
+         that it can be rolled back"
     );
+    if !faults.is_empty() {
+        problem += &format!(". Until then, {}", faults.join("; "));
+    }
     let action = "once all members run the new version and you no longer need a rollback, run \
                   `quoratectl upgrade finish`";
     Some(Check::Versions.warning(problem, action))

@@ -5,9 +5,11 @@ use std::fs;
 use quorate_encodings::check;
 use quorate_log::{
     Config, DEFRAG_FILE, DefragRecord, FORMAT_VERSION, Identity, MemoryDisk, Reserve,
-    UPGRADED_VERSION, read_file,
+    identity_version, read_file,
 };
 use quorate_member::{EntryId, FENCE_FILE, Fence};
+
+use crate::DATA_FORMATS;
 
 const CONFIG: Config = Config::fixed(4096);
 
@@ -37,10 +39,14 @@ fn the_reference_files_of_the_log_are_not_replaced() {
 #[test]
 fn the_upgraded_identity_keeps_its_bytes() {
     let (disk, _) = new_directory();
-    Identity::upgrade_version(&disk).unwrap();
-    check(&format!("directory {UPGRADED_VERSION}"), "upgraded files", |section| {
-        section.bytes("identity", &read_file(&disk, "identity").unwrap());
-    });
+    for format in DATA_FORMATS.skip(1) {
+        Identity::upgrade_version(&disk, format).unwrap();
+        let version = identity_version(format);
+        assert!(version > identity_version(format - 1), "format {format} needs its own version");
+        check(&format!("directory {version}"), "upgraded files", |section| {
+            section.bytes("identity", &read_file(&disk, "identity").unwrap());
+        });
+    }
 }
 
 #[test]
