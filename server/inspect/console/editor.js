@@ -122,7 +122,7 @@ export function Editor({ name, base, current, onSaved, onCancel }) {
   const submit = async (values) => {
     const value = field.parse(values.value);
     if (!(await confirmSyntax((conflict ?? base).value, value))) return false;
-    if (!base.isObject && (await hasObject(value, conflict?.value)) && !(await confirmBypass("edit"))) return false;
+    if (!base.isObject && (await hasObject(name, value, conflict?.value)) && !(await confirmBypass("edit"))) return false;
     const found = await swap(name, value, revision, await leaseOf(values, base.lease));
     setConflict(found);
     if (found) return false;
@@ -146,7 +146,7 @@ export function Editor({ name, base, current, onSaved, onCancel }) {
       ${conflict && html`
         <div class="notice" role="alert">
           <p>Not saved: ${cause}. What changed:</p>
-          <${Comparison} older=${base.value} newer=${conflict.value} revision=${conflict.mod_revision} />
+          <${Comparison} name=${name} older=${base.value} newer=${conflict.value} revision=${conflict.mod_revision} />
         </div>`}
       ${!conflict && hasChanged && html`<p class="notice" role="status">This key was changed while you were editing it.</p>`}
       <label class="field wide">${field.label}
@@ -165,7 +165,7 @@ export function NewKey({ prefix, onSaved }) {
     const [name, value] = [values.key, values.value].map(fromText);
     // The API server cannot read YAML, such as that of a decoded object.
     const isManifest = name.startsWith("/registry/") && /^apiVersion: /m.test(value);
-    if ((isManifest || (await hasObject(value))) && !(await confirmBypass("create"))) return false;
+    if ((isManifest || (await hasObject(name, value))) && !(await confirmBypass("create"))) return false;
     const found = await swap(name, value, "0", await leaseOf(values));
     if (found) throw new Error(`This key already exists (created at revision ${number(found.create_revision)}).`);
     say("Created.");

@@ -166,7 +166,7 @@ async function checkNotLeased(name, version, current) {
 
 async function restore(name, version, current, onChanged) {
   if (current) await checkNotLeased(name, version, current);
-  const isObject = await hasObject(version.value, current?.value);
+  const isObject = await hasObject(name, version.value, current?.value);
   if (isObject && !(await confirmBypass("restore", recoverLink(name, version.revision)))) return;
   if (!current) {
     await undelete(name, version, isObject);
@@ -242,20 +242,20 @@ function Versions({ name, linked, current, onChanged, reset }) {
           ${canRestore && html`
             <button class="primary" disabled=${isRestoring} onClick=${restoreVersion}>${isRestoring ? "Restoring…" : "Restore this version"}</button>`}
         </div>
-        <${Version} version=${version} isWhole=${isWhole} />
+        <${Version} name=${name} version=${version} isWhole=${isWhole} />
       </div>
     </div>`;
 }
 
-function Version({ version, isWhole }) {
+function Version({ name, version, isWhole }) {
   const { before } = version;
   if (version.is_deletion) return html`<p class="empty">The key was deleted at this revision.</p>`;
   const older = before?.value ?? "";
-  if (isWhole || !(older || version.value)) return html`<${Value} bytes=${version.value} revision=${version.revision} />`;
+  if (isWhole || !(older || version.value)) return html`<${Value} name=${name} bytes=${version.value} revision=${version.revision} />`;
   if (!before && version.version !== "1") {
     return html`
       <p class="notice">The previous version has been compacted. Showing the full value.</p>
-      <${Value} bytes=${version.value} revision=${version.revision} />`;
+      <${Value} name=${name} bytes=${version.value} revision=${version.revision} />`;
   }
-  return html`<${Comparison} older=${older} newer=${version.value} revision=${version.revision} />`;
+  return html`<${Comparison} name=${name} older=${older} newer=${version.value} revision=${version.revision} />`;
 }

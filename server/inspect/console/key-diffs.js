@@ -9,11 +9,11 @@ import { html, useState } from "./vendor/preact.js";
 /** The diffs of a list with at most this many keys are expanded by default. */
 const MAX_EXPANDED = 3;
 
-function Diff({ older, newer }) {
+function Diff({ name, older, newer }) {
   const oldValue = fromBase64(older?.value);
   const newValue = fromBase64(newer?.value);
-  if (!newer || !(oldValue || newValue)) return html`<${Value} bytes=${oldValue} revision=${older?.revision} />`;
-  return html`<${Comparison} older=${oldValue} newer=${newValue} revision=${newer.revision} />`;
+  if (!newer || !(oldValue || newValue)) return html`<${Value} name=${name} bytes=${oldValue} revision=${older?.revision} />`;
+  return html`<${Comparison} name=${name} older=${oldValue} newer=${newValue} revision=${newer.revision} />`;
 }
 
 function KeyDiff({ diff, isExpanded }) {
@@ -21,7 +21,7 @@ function KeyDiff({ diff, isExpanded }) {
   return html`
     <details open=${isOpen} onToggle=${(event) => setOpen(event.target.open)}>
       <summary><span class="key"><${Bytes} bytes=${fromBase64(diff.key)} /></span> <span class="quiet"><${Lines} text=${diff.label} /></span></summary>
-      ${isOpen && html`<${Diff} older=${diff.older} newer=${diff.newer} />`}
+      ${isOpen && html`<${Diff} name=${fromBase64(diff.key)} older=${diff.older} newer=${diff.newer} />`}
     </details>`;
 }
 

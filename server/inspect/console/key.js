@@ -40,7 +40,7 @@ const Facts = ({ row, lease }) => html`
 
 async function remove(name, row, onDeleted) {
   const question = "You can restore the key from the History tab until its history is compacted.";
-  const isConfirmed = (await hasObject(row.value)) ? confirmBypass("delete", recoverLink(name, row.mod_revision)) : confirm(`Delete ${plain(name)}?`, question, "Delete");
+  const isConfirmed = (await hasObject(name, row.value)) ? confirmBypass("delete", recoverLink(name, row.mod_revision)) : confirm(`Delete ${plain(name)}?`, question, "Delete");
   if (!(await isConfirmed)) return;
   const { succeeded, header } = await call("/v3/kv/txn", {
     compare: [{ key: toBase64(name), target: "MOD", result: "EQUAL", mod_revision: row.mod_revision }],
@@ -70,7 +70,7 @@ export function Key({ name, view, onChanged }) {
   const [tabName, linked] = view?.split("=") ?? [];
   const isHistory = tabName === "history" || !row;
   const edit = async () => {
-    const isObject = await hasObject(row.value);
+    const isObject = await hasObject(name, row.value);
     if (!isObject || (await confirmBypass("edit", recoverLink(name, row.mod_revision)))) setEdited({ ...row, isObject });
   };
   const tab = (title, target, isOpen) =>
@@ -85,7 +85,7 @@ export function Key({ name, view, onChanged }) {
       <nav class="tabs" aria-label="Key">${row && tab("Value", "", !isHistory)}${tab("History", "?history", isHistory)}</nav>
       ${isHistory && html`<${History} key=${linked} name=${name} linked=${linked} current=${row} onChanged=${changed} />`}
       ${!isHistory && html`
-        <${Value} bytes=${row.value} revision=${row.mod_revision}>
+        <${Value} name=${name} bytes=${row.value} revision=${row.mod_revision}>
           ${mayWrite && html`
             <div class="actions">
               <button onClick=${() => attempt(() => remove(name, row, deleted))}>Delete</button>

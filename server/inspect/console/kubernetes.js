@@ -14,21 +14,21 @@ const MAX_VALUE_BYTES = 4 << 20;
 const mayBeObject = (bytes) =>
   /^(k8s\0|k8s:enc:|\xd9\xd9\xf7)/.test(bytes) || (bytes.startsWith("{") && bytes.includes('"apiVersion"'));
 
-async function decode({ value, previous = "", ...rest }, signal) {
+async function decode({ name, value, previous = "", ...rest }, signal) {
   if (!mayBeObject(value) && !mayBeObject(previous)) return {};
   const encode = (bytes) => toBase64(bytes.slice(0, MAX_VALUE_BYTES + 1));
-  return call("/v3/inspect/decode", { value: encode(value), previous: encode(previous), ...rest }, signal);
+  return call("/v3/inspect/decode", { key: toBase64(name), value: encode(value), previous: encode(previous), ...rest }, signal);
 }
 
 /**
- * Decodes a value, and compares it with `previous`. `decoded` has the response and both values; it
- * is null until the member has answered, because the bytes could be a Secret. While newer values
- * are decoded, it keeps the last ones.
+ * Decodes a value of the key `name`, and compares it with `previous`. `decoded` has the response
+ * and both values; it is null until the member has answered, because the bytes could be a Secret.
+ * While newer values are decoded, it keeps the last ones.
  */
-export function useDecoded(value, previous, revision) {
+export function useDecoded(name, value, previous, revision) {
   const [view, setView] = useState({ show_secrets: false, show_managed_fields: false });
-  const load = async (signal) => ({ value, previous, ...(await decode({ value, previous, revision, ...view }, signal)) });
-  const { data, error, reload } = useLive(load, [value, previous, revision, view]);
+  const load = async (signal) => ({ value, previous, ...(await decode({ name, value, previous, revision, ...view }, signal)) });
+  const { data, error, reload } = useLive(load, [name, value, previous, revision, view]);
   const last = useRef(null);
   if (data || error) last.current = data;
   const isPlain = !mayBeObject(value) && !mayBeObject(previous);
@@ -46,9 +46,9 @@ export function ViewOptions({ decoded, view, setView }) {
     </div>`;
 }
 
-/** Whether one of the values is an object of Kubernetes. */
-export async function hasObject(...values) {
-  for (const value of values) if (value && (await decode({ value })).is_object) return true;
+/** Whether one of the values of the key `name` is an object of Kubernetes. */
+export async function hasObject(name, ...values) {
+  for (const value of values) if (value && (await decode({ name, value })).is_object) return true;
   return false;
 }
 

@@ -37,7 +37,7 @@ async function hasObjectAt(keys) {
   const isLikely = (key) => key.startsWith("/registry/");
   for (const key of [...keys].sort((a, b) => isLikely(b) - isLikely(a)).slice(0, MAX_CHECKED_KEYS)) {
     const { kvs = [] } = await call("/v3/kv/range", { key: toBase64(key) });
-    if (await hasObject(...kvs.map(({ value }) => fromBase64(value)))) return true;
+    if (await hasObject(key, ...kvs.map(({ value }) => fromBase64(value)))) return true;
   }
   return false;
 }

@@ -232,9 +232,9 @@ function KubernetesValue({ format, ...state }) {
 }
 
 /** `revision`: the one that wrote the value. */
-export function Value({ bytes, revision, children }) {
+export function Value({ name, bytes, revision, children }) {
   const [chosen, setChosen] = useState(null);
-  const state = useDecoded(bytes, "", revision);
+  const state = useDecoded(name, bytes, "", revision);
   const { value, is_object: isObject } = state.decoded ?? {};
   const available = useMemo(() => {
     if (value === undefined) return [];
@@ -244,8 +244,8 @@ export function Value({ bytes, revision, children }) {
   return html`
     <div class="toolbar">
       <div class="choice" role="group" aria-label="Format">
-        ${available.length > 1 && available.map((name) => html`
-          <button aria-pressed=${String(name === format)} onClick=${() => setChosen(name)}>${name}</button>`)}
+        ${available.length > 1 && available.map((label) => html`
+          <button aria-pressed=${String(label === format)} onClick=${() => setChosen(label)}>${label}</button>`)}
       </div>
       ${children}
     </div>
@@ -254,8 +254,8 @@ export function Value({ bytes, revision, children }) {
 }
 
 /** The differences between two values. `revision`: the one that wrote the newer value. */
-export function Comparison({ older, newer, revision }) {
-  const state = useDecoded(newer, older, revision);
+export function Comparison({ name, older, newer, revision }) {
+  const state = useDecoded(name, newer, older, revision);
   if (!state.decoded) return html`<${DecodeFailure} ...${state} />`;
   const { value, previous, yaml, differences, ...decoded } = state.decoded;
   if (!decoded.is_object && !decoded.previous_is_object) return html`<${TextComparison} older=${previous} newer=${value} />`;
@@ -263,7 +263,7 @@ export function Comparison({ older, newer, revision }) {
   if (!decoded.is_compared && (previous || decoded.error)) {
     return html`
       ${previous && html`<p class="empty">These versions cannot be compared field by field. Showing the newer version:</p>`}
-      <${Value} bytes=${value} revision=${revision} />`;
+      <${Value} name=${name} bytes=${value} revision=${revision} />`;
   }
   const same = value === previous ? "These versions are identical." : "These versions differ only in managedFields or encoding.";
   return html`
