@@ -1,7 +1,9 @@
 // Calls to the member that serves this page. The token of a login is in the session storage of the
 // tab, so that a reload keeps it. The password is never stored.
 
+import { fromText, toBase64 } from "./bytes.js";
 import { store } from "./state.js";
+import { CallError, errorOf, post } from "./transport.js";
 
 const LOGIN = "login";
 
@@ -21,28 +23,19 @@ function storedLogin() {
 export const session = store({ user: storedLogin().user ?? null, needsLogin: false, isInPlace: false });
 /** Whether this member allows changes by the console. A restart can change it. */
 export const access = store(document.documentElement.dataset.access === "write");
-/** Whether this member answered the last call, and since when not. */
-export const connection = store({ lostAt: null });
 
 let token = storedLogin().token ?? null;
+/**
+ * The name and password of a user that has signed in without a quorum, and so has no token yet.
+ * They are only in memory, and only until the cluster can issue one.
+ */
+let pendingLogin = null;
 /** Whether the page has shown any data since the last logout. */
 let isInUse = false;
 
-/**
- * A call that failed. `isOffline`: the member did not answer. Decide by that, `status` or
- * `reason`, never by the message.
- */
-class CallError extends Error {
-  constructor(message, { isOffline = false, status = 0, reason = null } = {}) {
-    super(message);
-    this.isOffline = isOffline;
-    this.status = status;
-    this.reason = reason;
-  }
-}
-
 function setToken(next, user) {
   token = next;
+  pendingLogin = null;
   try {
     if (token) sessionStorage.setItem(LOGIN, JSON.stringify({ user, token }));
     else sessionStorage.removeItem(LOGIN);
@@ -51,6 +44,7 @@ function setToken(next, user) {
   }
 }
 
+const DIAGNOSIS = "/v3/inspect/members";
 const LOGIN_REASONS = ["INVALID_TOKEN", "NO_USER"];
 
 /**
@@ -82,67 +76,72 @@ const nextLogin = () => new Promise((resolve, reject) => {
 async function send(path, request, signal) {
   for (;;) {
     const used = token;
-    const response = await post(path, request, signal);
-    if (response.ok) {
+    const pending = pendingLogin;
+    const exchange = await postAs(pending && path === DIAGNOSIS ? basic(pending) : used, path, request, signal);
+    if (exchange.response.ok) {
       isInUse ||= !path.startsWith("/v3/auth/");
-      return response;
+      return exchange;
     }
-    const message = messageOf(await response.text());
-    const reason = response.headers.get("quorate-reason");
-    if (!LOGIN_REASONS.includes(reason)) {
-      throw failure(message, { status: response.status, reason });
+    const error = await errorOf(exchange);
+    if (pending && (error.reason === "NO_USER" || (error.reason === "LOGIN_FAILED" && path === DIAGNOSIS))) {
+      await finishLogin(pending);
+    } else if (LOGIN_REASONS.includes(error.reason)) {
+      expire(used);
+      await nextLogin();
+    } else {
+      throw error;
     }
-    expire(used);
-    await nextLogin();
   }
 }
 
-async function post(path, request, signal) {
-  const headers = { "Content-Type": "application/json" };
-  if (token) headers.Authorization = token;
-  let response;
+async function postAs(authorization, path, request, signal) {
+  const exchange = await post(path, request, authorization, signal);
+  // A proxy's error has no such header.
+  const mode = exchange.response.headers.get("quorate-console");
+  if (mode) access.set(mode === "write");
+  return exchange;
+}
+
+const basic = ({ name, password }) => `Basic ${toBase64(fromText(`${name}:${password}`))}`;
+
+/** Exchanges the password for a token, once the cluster has a quorum again. */
+async function finishLogin(pending) {
   try {
-    response = await fetch(`/ui${path}`, { method: "POST", headers, body: JSON.stringify(request), signal });
+    await (pending.login ??= authenticate(pending.name, pending.password));
   } catch (error) {
-    if (signal?.aborted) throw error;
-    connection.set((old) => ({ lostAt: old.lostAt ?? Date.now() }));
-    throw new CallError("This member is not responding.", { isOffline: true });
-  }
-  connection.set((old) => (old.lostAt ? { lostAt: null } : old));
-  access.set(response.headers.get("quorate-console") === "write");
-  return response;
-}
-
-function messageOf(text) {
-  try {
-    const { message, error } = JSON.parse(text);
-    return message ?? error?.message ?? text;
-  } catch {
-    return text;
+    pending.login = null;
+    if (error.reason !== "LOGIN_FAILED") throw error;
+    pendingLogin = null;
   }
 }
 
-const failure = (message, details) => new CallError(message.replace(/^etcdserver: /, "").trim(), details);
-
-/** Makes a call, such as `/v3/kv/range`, and returns the response. */
+/**
+ * Makes a call, such as `/v3/kv/range`, and returns the response.
+ *
+ * @template {keyof import("./api-types.js").paths} Path
+ * @param {Path} path
+ * @param {import("./calls.js").Request<Path>} [request]
+ * @param {AbortSignal} [signal]
+ * @returns {Promise<import("./calls.js").Response<Path>>}
+ */
 export async function call(path, request = {}, signal = undefined) {
-  const response = await send(path, request, signal);
-  return response.json();
+  const { response, read } = await send(path, request, signal);
+  return JSON.parse(await read(response.text()));
 }
 
 /** Makes a call that has a stream of responses. */
 export async function* stream(path, request = {}, signal = undefined) {
-  const response = await send(path, request, signal);
+  const { response, read } = await send(path, request, signal);
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   let rest = [];
   for (;;) {
-    const { value, done } = await reader.read();
+    const { value, done } = await read(reader.read());
     if (done) break;
     const lines = value.split("\n");
     for (const line of lines.slice(0, -1)) {
       const { result, error } = JSON.parse(rest.join("") + line);
       rest = [];
-      if (error) throw failure(error.message);
+      if (error) throw new CallError(error.message);
       yield result;
     }
     rest.push(lines.at(-1));
@@ -150,10 +149,45 @@ export async function* stream(path, request = {}, signal = undefined) {
   if (rest.join("").trim()) throw new CallError("The response was cut off.", { isOffline: true });
 }
 
+async function authenticate(name, password) {
+  const exchange = await postAs(null, "/v3/auth/authenticate", { name, password });
+  if (!exchange.response.ok) throw await errorOf(exchange);
+  setToken(JSON.parse(await exchange.read(exchange.response.text())).token, name);
+}
+
+/** Without a quorum, only a user with the root role can sign in, and sees only the diagnosis. */
+async function logInWithoutQuorum(name, password) {
+  const exchange = await postAs(basic({ name, password }), DIAGNOSIS, {});
+  if (!exchange.response.ok) {
+    const error = await errorOf(exchange);
+    if (!error.lacksQuorum) throw error;
+    throw new CallError("This member has no quorum. Until it has, only an account with the root role can sign in. Check the username and password.");
+  }
+  setToken(null);
+  pendingLogin = { name, password };
+}
+
 export async function logIn(name, password) {
-  const login = await call("/v3/auth/authenticate", { name, password });
-  setToken(login.token, name);
+  try {
+    await authenticate(name, password);
+  } catch (error) {
+    if (error.reason === "AUTH_DISABLED") return leaveLogin();
+    if (!error.lacksQuorum && !error.isOffline) throw error;
+    await logInWithoutQuorum(name, password);
+  }
   session.set({ user: name, needsLogin: false, isInPlace: false });
+}
+
+function leaveLogin() {
+  setToken(null);
+  session.set({ user: null, needsLogin: false, isInPlace: false });
+}
+
+/** Leaves the form for signing in if the cluster has no authentication. */
+export async function skipNeedlessLogin(signal) {
+  if (!session.get().needsLogin) return;
+  const { enabled } = await call("/v3/auth/status", {}, signal);
+  if (!enabled && session.get().needsLogin) leaveLogin();
 }
 
 export function logOut() {

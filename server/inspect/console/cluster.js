@@ -2,24 +2,39 @@
 
 import { call, session } from "./api.js";
 import { plural } from "./format.js";
+import { LOADING, poll } from "./result.js";
 import { store } from "./state.js";
 
-const UNKNOWN = { header: {}, members: null, alarms: [], findings: [], isPartial: false, error: null };
+const EVERY = 2;
+const UNKNOWN = {
+  ...LOADING, header: {}, members: null, alarms: [], findings: [], isPartial: false, isCurrent: false, needsPassword: false,
+};
 
 /**
- * The last response of `/v3/inspect/members`, and the error of the last attempt. `isPartial`: the
- * user may not see the state of the members, only their names. Each member then has `is_unknown`.
+ * The last response of `/v3/inspect/members`, with the fields of its `Result`. Its health counts
+ * only while `isCurrent`. `isPartial`: the user may not see the state of the members, only their
+ * names. Each member then has `is_unknown`. `needsPassword`: without a quorum, the member shows its
+ * diagnosis only to a user who signs in.
  */
 export const cluster = store(UNKNOWN);
 // The next user may have fewer rights.
 session.subscribe(({ needsLogin, isInPlace }) => needsLogin && !isInPlace && cluster.set(UNKNOWN));
 
 async function load(signal) {
+  let response;
   try {
-    return { isPartial: false, ...(await call("/v3/inspect/members", {}, signal)) };
+    response = { isPartial: false, ...(await call("/v3/inspect/members", {}, signal)) };
   } catch (error) {
-    if (error.status !== 403) throw error;
+    // A member denies a call only after a quorum has confirmed its state.
+    if (!error.isDenied) throw error;
+    response = await loadPartial(signal);
   }
+  const { header, members = [], alarms = [], diagnosis, health, dataBytes, isPartial } = response;
+  members.sort((a, b) => nameOf(a).localeCompare(nameOf(b), "en", { numeric: true }));
+  return { header, members, alarms, findings: diagnosis?.findings ?? [], health, dataBytes, isPartial };
+}
+
+async function loadPartial(signal) {
   const [{ members }, { header, leader, dbSizeInUse, errors = [] }] = await Promise.all(
     ["/v3/cluster/member/list", "/v3/maintenance/status"].map((path) => call(path, {}, signal)));
   const known = members.map(({ ID, name, clientURLs, peerURLs, isLearner }) => ({
@@ -31,14 +46,32 @@ async function load(signal) {
   return { isPartial: true, header, dataBytes: dbSizeInUse, members: known, alarms, diagnosis: { findings } };
 }
 
-export async function refresh(signal) {
-  try {
-    const { header, members = [], alarms = [], diagnosis, health, dataBytes, isPartial } = await load(signal);
-    members.sort((a, b) => nameOf(a).localeCompare(nameOf(b), "en", { numeric: true }));
-    cluster.set({ header, members, alarms, findings: diagnosis?.findings ?? [], health, dataBytes, isPartial, error: null });
-  } catch (error) {
-    if (!signal.aborted) cluster.set((old) => ({ ...old, error }));
-  }
+/** Keeps `cluster` up to date, until the returned function is called. */
+export function watchCluster() {
+  const publish = ({ data, status, loadedAt, error }) => cluster.set((last) => {
+    const isOld = !data && last.members !== null;
+    return {
+      ...last,
+      ...data,
+      status: isOld ? "old" : status,
+      loadedAt: isOld ? last.loadedAt : loadedAt,
+      error,
+      isCurrent: status === "fresh",
+      needsPassword: Boolean(error?.lacksQuorum),
+    };
+  });
+  const { stop } = poll(load, EVERY, publish);
+  return () => {
+    stop();
+    cluster.set((last) => (last.isCurrent ? { ...last, status: "old", isCurrent: false } : last));
+  };
+}
+
+/** The members, without any health that is not current. */
+export function currentMembers({ members, isCurrent }) {
+  if (isCurrent) return members;
+  return members?.map(({ id, name, client_urls, peer_urls, is_learner, is_replica }) => (
+    { id, name, client_urls, peer_urls, is_learner, is_replica, is_unknown: true }));
 }
 
 export const nameOf = (member) => member.name || `member ${BigInt(member.id ?? 0).toString(16)}`;
@@ -62,8 +95,20 @@ function refusal({ member_id: id, name, cause }, members) {
 
 export const isBlocked = ({ findings }) => findings.some(({ severity }) => severity === "OUTAGE");
 
+/** The verdict while the member gives none. */
+function missingVerdict(state) {
+  const name = self(state) ? nameOf(self(state)) : "this member";
+  if (state.error?.lacksQuorum) {
+    return { state: "bad", title: "No quorum", text: `A majority of the members has not responded to ${name}.` };
+  }
+  const title = state.error?.isOffline ? `No connection to ${name}` : "Cluster health is unknown";
+  return { state: "bad", title, text: state.error?.message ?? `Waiting for ${session.get().needsLogin ? "you to sign in" : name}.` };
+}
+
 /** One sentence about whether the cluster works, and what it can still lose. */
-export function verdict({ members, alarms, findings, health, isPartial }) {
+export function verdict(known) {
+  if (!known.isCurrent) return missingVerdict(known);
+  const { members, alarms, findings, health, isPartial } = known;
   const voters = members.filter((member) => !member.is_learner);
   const hasError = (member) => (health?.faults ?? []).some(({ member_id: id, peer_id: peer }) => id === member.id && !peer) || findings.some(({ member_id: id, severity }) => id === member.id && severity === "ERROR");
   const up = voters.filter((member) => member.is_reachable && !hasError(member)).length;
@@ -97,7 +142,8 @@ export function verdict({ members, alarms, findings, health, isPartial }) {
 }
 
 /** The findings that `isSelected` accepts, as entries of `Problems`. */
-export function problems({ findings }, isSelected = () => true) {
+export function problems({ findings, isCurrent }, isSelected = () => true) {
+  if (!isCurrent) return [];
   return findings.filter(isSelected).map(({ check, problem, action }) => ({
     name: `${capitalize(check)}:`, cause: `${problem}.`, action: `${capitalize(action)}.`,
   }));

@@ -1,20 +1,22 @@
 // The frame around all pages: navigation, the state of the cluster, logging in.
 
-import { access, connection, logIn, logOut, session } from "./api.js";
+import { access, logOut, session, skipNeedlessLogin } from "./api.js";
 import { Backup } from "./backup.js";
 import { Changes } from "./changes.js";
 import { Clients } from "./clients.js";
-import { cluster, isBlocked, nameOf, refresh, self } from "./cluster.js";
+import { cluster, currentMembers, isBlocked, nameOf, watchCluster } from "./cluster.js";
 import { Events } from "./events.js";
-import { date, plural } from "./format.js";
+import { plural } from "./format.js";
+import { StaleBanner, useStaleness } from "./freshness.js";
 import { Growth } from "./growth.js";
 import { Keys } from "./keys.js";
 import { Leases } from "./leases.js";
 import { Locks } from "./locks.js";
-import { Mark } from "./mark.js";
+import { Login, LoginAgain } from "./login.js";
+import { Mark, UNKNOWN_MEMBERS } from "./mark.js";
 import { Member } from "./member.js";
 import { Overview } from "./overview.js";
-import { Dialog, Form, mayLeave, mayWrite, Messages } from "./parts.js";
+import { mayLeave, mayWrite, Messages } from "./parts.js";
 import { Reboot, ROOT as REBOOT_LOCK } from "./reboot.js";
 import { hasKeys, needsLeases, needsPrefix, needsRoot, useOffered } from "./rights.js";
 import { useLive, useStore } from "./state.js";
@@ -67,62 +69,37 @@ function usePlace() {
   return place;
 }
 
-function State() {
-  const state = useStore(cluster);
-  const { lostAt } = useStore(connection);
-  const members = state.members ?? [];
+function summary(state) {
+  if (state.status === "loading") return "connecting";
+  if (state.error?.lacksQuorum) return "no quorum";
+  if (!state.isCurrent) return state.error?.isOffline ? "disconnected" : "health unknown";
+  const { members } = state;
   const up = members.filter((member) => member.is_reachable).length;
   const leader = members.find((member) => member.is_leader);
-  const localMember = self(state);
   const health = leader ? `leader: ${nameOf(leader)}` : "no leader";
   const count = state.isPartial ? plural(members.length, "member") : `${up} of ${members.length} up`;
-  const text = `${count}, ${leader && isBlocked(state) ? "writes blocked" : health}`;
+  return `${count}, ${leader && isBlocked(state) ? "writes blocked" : health}`;
+}
+
+function State() {
+  const state = useStore(cluster);
   return html`
     <a class="state" href="#/">
-      <${Mark} members=${lostAt ? members.map((member) => ({ ...member, is_reachable: false })) : state.members} />
+      <${Mark} members=${currentMembers(state) ?? UNKNOWN_MEMBERS} />
       <b>Quorate</b>
-      ${localMember && html`<small>${lostAt ? "disconnected" : text}</small>`}
+      <small>${summary(state)}</small>
     </a>`;
 }
 
-/** Shown while the member that serves this page does not answer. */
-function Lost() {
-  const { lostAt } = useStore(connection);
-  const state = useStore(cluster);
-  if (!lostAt) return null;
-  const localMember = self(state);
-  const others = (state.members ?? []).filter((member) => member !== localMember && /^https?:/.test(member.client_urls?.[0]));
-  const link = (member) => html`<a href="${member.client_urls[0]}/ui/${location.hash}">${nameOf(member)}</a> `;
+/** Dims a page whose data is not current. A change of that does not render the page again. */
+function Content({ children }) {
+  const staleness = useStaleness();
   return html`
-    <div class="lost" role="alert">
-      <b>${localMember ? nameOf(localMember) : "This member"} has not responded</b> since ${date(lostAt).slice(11)}.
-      ${" Showing the last known data while reconnecting."} ${others.length > 0 && html` Other members: ${others.map(link)}`}
+    <div class=${staleness?.since ? "content stale" : "content"}>
+      ${staleness && html`<${StaleBanner} staleness=${staleness} />`}
+      ${children}
     </div>`;
 }
-
-/** `user`: the only one that may log in, because the page still shows what this user was doing. */
-const LoginForm = ({ user }) => html`
-  <${Form} submit=${({ name, password }) => logIn(name, password)} action="Sign in" isEdit=${false}>
-    <label class="field wide">Username<input name="name" autocomplete="username" defaultValue=${user ?? ""} readonly=${Boolean(user)} required autofocus=${!user} /></label>
-    <label class="field wide">Password<input name="password" type="password" autocomplete="current-password" required autofocus=${Boolean(user)} /></label>
-  <//>`;
-
-const Login = () => html`
-  <main class="login">
-    <${Mark} />
-    <h1>Sign in</h1>
-    <p>Sign in with a cluster account.</p>
-    <${LoginForm} />
-  </main>`;
-
-/**
- * Lets the user continue where the login has ended, for example because the member was restarted.
- */
-const LoginAgain = ({ user }) => html`
-  <${Dialog} title=${user ? "Session expired" : "Sign in"}>
-    <p>Sign in to continue where you left off.${user && html` <button onClick=${logOut}>Sign out</button>`}</p>
-    <${LoginForm} user=${user} />
-  <//>`;
 
 function Sidebar({ path }) {
   const { user } = useStore(session);
@@ -163,11 +140,11 @@ function onKeyDown(event) {
 
 function App() {
   const { needsLogin, user, isInPlace } = useStore(session);
-  const { lostAt } = useStore(connection);
   useStore(access);
   const { path, rest } = usePlace();
   const [, title, Page] = [...PAGES, MEMBER_PAGE].find(([known]) => known === path) ?? PAGES[0];
-  useLive(refresh, [user, needsLogin], needsLogin ? 0 : 2);
+  useEffect(() => (needsLogin ? undefined : watchCluster()), [user, needsLogin]);
+  useLive(skipNeedlessLogin, [needsLogin], needsLogin ? 2 : 0);
   useEffect(() => {
     document.title = path ? `${title} – Quorate` : "Quorate";
     if (!document.activeElement?.closest("main")) document.querySelector("main h1")?.focus({ preventScroll: true });
@@ -184,10 +161,9 @@ function App() {
       document.getElementById("content").focus();
     }}>Skip to content</a>
     <${Sidebar} path=${path} />
-    <div class=${lostAt ? "content stale" : "content"}>
-      <${Lost} />
+    <${Content}>
       <main id="content" tabindex="-1" class=${path || "overview"}><${Page} key=${path} rest=${rest} /></main>
-    </div>
+    <//>
     <${Messages} />
     ${needsLogin && html`<${LoginAgain} user=${user} />`}`;
 }

@@ -2,6 +2,9 @@
 
 import { html } from "./vendor/preact.js";
 
+/** For a cluster of which nothing is known. */
+export const UNKNOWN_MEMBERS = [{ is_unknown: true }, { is_unknown: true }, { is_unknown: true }];
+
 /**
  * One bar for each member; the leader's is higher. A member that is not reachable is an outline;
  * one whose state is unknown is grey.

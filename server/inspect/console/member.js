@@ -1,7 +1,7 @@
 // The page of one member: its id, URLs and state, how busy it is, and what has happened to it.
 
 import { Activity } from "./activity.js";
-import { cluster, nameOf, problems, roleOf, self } from "./cluster.js";
+import { cluster, currentMembers, nameOf, problems, roleOf, self } from "./cluster.js";
 import { RecentEvents } from "./events.js";
 import { date, id, number, plural, size } from "./format.js";
 import { Failure, Heading, Problems } from "./parts.js";
@@ -36,19 +36,26 @@ function State({ member: { status, entries_behind: behind } }) {
     </section>`;
 }
 
+function describeRole(member) {
+  const role = roleOf(member);
+  if (member.is_unknown) return `Role: ${role || "voter"}. Its health is unknown.`;
+  if (!member.is_reachable) return `This ${member.is_learner ? role : "voter"} is not responding.`;
+  return `Role: ${role || "follower"}.`;
+}
+
 /** `rest`: the member's id in hexadecimal. */
 export function Member({ rest }) {
   const state = useStore(cluster);
   if (!state.members) return html`<${Heading} title="Member" /><${Failure} error=${state.error} />`;
-  const member = state.members.find((one) => id(one.id) === rest);
+  const member = currentMembers(state).find((one) => id(one.id) === rest);
   if (!member) {
     return html`
       <${Heading} title="Member not found" />
       <p class="empty">The cluster has no member with ID ${rest}. It may have been removed. <a href="#/">All members</a></p>`;
   }
-  const isSelf = member === self(state);
+  const isSelf = member.id === self(state)?.id;
   const url = member.client_urls?.find((one) => /^https?:\/\//.test(one));
-  const note = `Role: ${roleOf(member) || "follower"}.${isSelf ? " You are connected to this member." : ""}`;
+  const note = `${describeRole(member)}${isSelf ? " You are connected to this member." : ""}`;
   return html`
     <${Heading} title=${nameOf(member)} note=${note}>
       ${url && !isSelf && html`<a class="button" href="${url}/ui/">Open console</a>`}

@@ -1,12 +1,12 @@
 // The page Overview: whether the cluster works, what to do next, its members, and their load.
 
 import { Activity } from "./activity.js";
-import { connection } from "./api.js";
-import { cluster, nameOf, problems, roleOf, self, verdict } from "./cluster.js";
+import { cluster, currentMembers, problems, roleOf, self, verdict } from "./cluster.js";
 import { RecentEvents } from "./events.js";
-import { date, duration, number, percent, plural, size } from "./format.js";
-import { Mark } from "./mark.js";
-import { Bar, Failure, MemberLink, Problems, Table } from "./parts.js";
+import { duration, number, percent, plural, size } from "./format.js";
+import { DiagnosisLogin } from "./login.js";
+import { Mark, UNKNOWN_MEMBERS } from "./mark.js";
+import { Bar, MemberLink, Problems, Table } from "./parts.js";
 import { useStore } from "./state.js";
 import { html } from "./vendor/preact.js";
 
@@ -39,9 +39,9 @@ function Name({ member, isSelf }) {
   return html`${isSelf ? html`<b>${link}</b>` : link} ${role && html`<span class=${`role ${role}`}>${role}</span>`}`;
 }
 
-function columns(localMember, { members, isPartial }) {
-  const name = { name: "Member", cell: (member) => html`<${Name} member=${member} isSelf=${member === localMember} />` };
-  if (isPartial) return [name, { name: "Client URLs", kind: "wide", cell: ({ client_urls: urls = [] }) => html`<span class="key">${urls.join(", ")}</span>` }];
+function columns(localMember, { members, isPartial, isCurrent }) {
+  const name = { name: "Member", cell: (member) => html`<${Name} member=${member} isSelf=${member.id === localMember?.id} />` };
+  if (isPartial || !isCurrent) return [name, { name: "Client URLs", kind: "wide", cell: ({ client_urls: urls = [] }) => html`<span class="key">${urls.join(", ")}</span>` }];
   const hasCertificates = members.some(({ status }) => status?.certificates?.length);
   const status = (show) => ({ status }) => (status ? show(status) : html`<span class="quiet">unknown</span>`);
   return [
@@ -61,31 +61,32 @@ function Quota({ member }) {
   return html`<span class="quota"><${Bar} part=${used / quota} /> ${percent(used, quota)} of ${size(quota)} quota used</span>`;
 }
 
-const lost = (localMember, since) => ({
-  state: "bad", title: `No connection to ${localMember ? nameOf(localMember) : "this member"}`, text: `Showing the cluster as of ${date(since).slice(11)}.`,
-});
-
-export function Overview() {
-  const state = useStore(cluster);
-  const { lostAt } = useStore(connection);
-  if (!state.members) return html`<h1 tabindex="-1">Overview</h1><${Failure} error=${state.error} />`;
+function Members({ state }) {
   const localMember = self(state);
-  const { state: health, title, text } = lostAt ? lost(localMember, lostAt) : verdict(state);
   return html`
-    <header class=${`verdict ${health}`}>
-      <${Mark} members=${lostAt ? state.members.map((member) => ({ ...member, is_reachable: false })) : state.members} />
-      <div><h1 tabindex="-1">${title}</h1><p>${text}</p></div>
-    </header>
-    <${Problems} found=${problems(state)} />
     <section>
       <h2>Members</h2>
-      <${Table} label="Members" columns=${columns(localMember, state)} rows=${state.members} id=${(member) => member.id} />
+      <${Table} label="Members" columns=${columns(localMember, state)} rows=${currentMembers(state)} id=${(member) => member.id} />
       <p class="facts-line">
         <span>Term ${number(state.header.raft_term)}</span>
         <span>Revision ${number(state.header.revision)}</span>
         ${state.dataBytes && html`<span>${size(state.dataBytes)} of data</span>`}
         <${Quota} member=${localMember} />
       </p>
-    </section>
-    ${!state.isPartial && html`<${Activity} /><${RecentEvents} count=${5} />`}`;
+    </section>`;
+}
+
+export function Overview() {
+  const state = useStore(cluster);
+  if (state.status === "loading") return html`<h1 tabindex="-1">Overview</h1><p class="empty">Loading…</p>`;
+  const { state: health, title, text } = verdict(state);
+  return html`
+    <header class=${`verdict ${health}`}>
+      <${Mark} members=${currentMembers(state) ?? UNKNOWN_MEMBERS} />
+      <div><h1 tabindex="-1">${title}</h1><p>${text}</p></div>
+    </header>
+    ${state.needsPassword && html`<${DiagnosisLogin} />`}
+    <${Problems} found=${problems(state)} />
+    ${state.members && html`<${Members} state=${state} />`}
+    ${state.members && !state.isPartial && html`<${Activity} /><${RecentEvents} count=${5} />`}`;
 }

@@ -2,7 +2,9 @@
 
 import { access } from "./api.js";
 import { toUrl } from "./bytes.js";
+import { cluster } from "./cluster.js";
 import { ago, date, id as hex } from "./format.js";
+import { Prose } from "./prose.js";
 import { store, useStore } from "./state.js";
 import { Bytes } from "./text.js";
 import { html, useEffect, useRef, useState } from "./vendor/preact.js";
@@ -132,15 +134,20 @@ export async function attempt(action) {
   }
 }
 
-export const Alert = ({ text }) => html`<p class="failure" role="alert">${text}</p>`;
+export const Alert = ({ text }) => html`<p class="failure" role="alert"><${Prose} text=${text} /></p>`;
 
-/** Why a page could not be loaded. While the member does not answer, the frame says so. */
-export const Failure = ({ error }) => error && !error.isOffline && html`<${Alert} text=${error.message} />`;
+/** Why data could not be loaded. A member that is lost is named once, by the frame. */
+export function Failure({ error }) {
+  const isLost = useStore(cluster).error?.isOffline;
+  if (!error || (error.isOffline && isLost)) return null;
+  if (error.reason === "PERMISSION_DENIED") return html`<${Alert} text="${error.message}: your roles don't allow you to see this." />`;
+  return html`<${Alert} text=${error.lacksQuorum ? `Cannot load this without a quorum: ${error.message}.` : error.message} />`;
+}
 
 /** What needs attention: each entry has a `name`, a `cause` and an `action`. */
 export const Problems = ({ found }) => found.length > 0 && html`
   <ul class="problems" aria-label="Needs attention">
-    ${found.map(({ name, cause, action }) => html`<li><b>${name}</b> ${cause} <span>${action}</span></li>`)}
+    ${found.map(({ name, cause, action }) => html`<li><b>${name}</b> <${Prose} text=${cause} /> <span><${Prose} text=${action} /></span></li>`)}
   </ul>`;
 
 /** The title of a page, a sentence about its state, and its buttons. */

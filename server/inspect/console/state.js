@@ -1,5 +1,6 @@
 // State that several parts of the page share, and data that is loaded again and again.
 
+import { LOADING, poll } from "./result.js";
 import { useEffect, useRef, useState } from "./vendor/preact.js";
 
 /** A value whose readers are rendered again when it changes. */
@@ -30,46 +31,28 @@ export function useStore(shared) {
   return value;
 }
 
+/** The times of the old data that the page shows, by the component's result. */
+export const oldResults = store(new Map());
+
 /**
  * Calls `load` now, whenever `inputs` change and, unless `seconds` is 0, again and again while the
- * page is visible. Returns the last data, the error of the last attempt, and a function that loads
- * again.
+ * page is visible. Returns a `Result` of result.js, and a function that loads again. While the
+ * result is old, the frame says so.
  */
 export function useLive(load, inputs, seconds = 0) {
-  const [state, setState] = useState({ data: null, error: null });
-  const reload = useRef(() => {});
+  const [result, setResult] = useState(LOADING);
+  const polling = useRef(null);
   useEffect(() => {
-    const abort = new AbortController();
-    let timer;
-    let runs = 0;
-    const run = async () => {
-      clearTimeout(timer);
-      const runId = ++runs;
-      const isOver = () => abort.signal.aborted || runId !== runs;
-      if (!document.hidden) {
-        try {
-          const data = await load(abort.signal);
-          if (isOver()) return;
-          setState({ data, error: null });
-        } catch (error) {
-          if (isOver()) return;
-          setState((old) => ({ data: old.data, error }));
-        }
-      }
-      if (seconds) timer = setTimeout(run, seconds * 1000);
-    };
-    const resume = () => !document.hidden && run();
-    reload.current = run;
-    setState({ data: null, error: null });
-    run();
-    document.addEventListener("visibilitychange", resume);
-    return () => {
-      abort.abort();
-      clearTimeout(timer);
-      document.removeEventListener("visibilitychange", resume);
-    };
+    setResult(LOADING);
+    polling.current = poll(load, seconds, setResult);
+    return polling.current.stop;
   }, inputs);
-  return { ...state, reload: () => reload.current() };
+  useEffect(() => {
+    if (result.status !== "old") return undefined;
+    oldResults.set((all) => new Map(all).set(polling, result.loadedAt));
+    return () => oldResults.set((all) => new Map([...all].filter(([key]) => key !== polling)));
+  }, [result.status]);
+  return { ...result, reload: () => polling.current?.reload() };
 }
 
 /** A signal that is aborted when the component is removed. */

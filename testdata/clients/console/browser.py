@@ -893,7 +893,7 @@ def test_the_leader_is_lost(page):
     expect(page.get_by_role("heading", name="2 of 3 members are up")).to_be_visible()
     expect(page.locator(".role.leader")).to_be_visible()
     expect(page.get_by_role("list", name="Needs attention")).to_contain_text("is not responding")
-    expect(leader_page.get_by_role("alert")).to_contain_text("has not responded since")
+    expect(leader_page.get_by_role("alert")).to_contain_text("is not responding")
     expect(leader_page.get_by_role("heading", name="No connection to")).to_be_visible()
     leader_page.get_by_role("alert").get_by_role("link").first.click()
     expect(leader_page.get_by_role("heading", name="2 of 3 members are up")).to_be_visible()
@@ -917,7 +917,7 @@ def run(browser, test):
     page.on("console", lambda message: re.search("Content.Security|Trusted", message.text) and errors.append(message.text))
     page.goto(HOME)
     try:
-        expect(page.get_by_role("main").or_(page.get_by_role("heading", name="Sign in"))).to_be_visible()
+        expect(page.get_by_role("main")).to_be_visible()
         test(page)
         assert not errors, errors
     except Exception:

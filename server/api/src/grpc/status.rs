@@ -185,7 +185,14 @@ pub fn unavailable(error: Unavailable) -> Status {
         | Unavailable::TimedOut(_)
         | Unavailable::Stopped => Code::Unavailable,
     };
-    of_etcd(code, error)
+    // The console tells a lost quorum from other outages by these.
+    let reason = match error {
+        Unavailable::NoLeader => Some(Reason::NoLeader),
+        Unavailable::NotDone(NotDone::LeaderChanged) => Some(Reason::LeaderChanged),
+        Unavailable::TimedOut(_) => Some(Reason::TimedOut),
+        _ => None,
+    };
+    with_reason(of_etcd(code, error), reason)
 }
 
 /// Whether [`unavailable`] has refused a promotion because the learner has not caught up.

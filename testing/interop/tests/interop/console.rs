@@ -51,6 +51,16 @@ fn an_operator_undoes_imports_and_searches() -> Result<()> {
     run_with_backup("editing", "--console=write")
 }
 
+#[test]
+fn no_page_misleads_in_any_state_of_the_cluster_or_the_login() -> Result<()> {
+    let mut members = three(&server(), &["--console=write", "--bcrypt-cost=4"]);
+    members[2].stop();
+    members[2].flags = vec!["--console=read".to_owned(), "--bcrypt-cost=4".to_owned()];
+    members[2].restart();
+    members[2].wait_ready();
+    run_pages("states", &members)
+}
+
 /// With `UPDATE=1`, this rewrites the pictures in `docs/guide`.
 #[test]
 fn the_pages_reach_the_states_that_the_guide_pictures() -> Result<()> {
