@@ -26,6 +26,11 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 26
+      # The checkout belongs to another user than the container's.
+      - run: git config --global --add safe.directory "$PWD"
       - run: .ci/run
       - if: failure()
         uses: actions/upload-artifact@v4

@@ -18,17 +18,18 @@ use quorate_programs::{
 };
 
 use self::lanes::{CPU_TIME, Lane, Runner};
-use crate::{arm64, book, explore, fuzz, mac, races, setup, tiers};
+use crate::{arm64, book, explore, fuzz, mac, races, scripts, setup, tiers};
 
 type Step = (&'static str, fn(&Ci) -> Result<()>);
 
-const STEPS: [Step; 26] = [
+const STEPS: [Step; 27] = [
     ("setup", |_| setup::install(&NEEDS)),
     ("format", |_| format()),
     ("test", |ci| test(&ci.test_command)),
     ("clippy", |_| clippy()),
     ("doc", |_| doc()),
     ("lint", |_| lint()),
+    ("scripts", |_| scripts::check()),
     ("book", |_| book::build().map(drop)),
     ("clients", |_| clients()),
     ("bugs", |_| simulate(&["--skip", RANDOM_SEEDS])),
@@ -57,7 +58,10 @@ type Phases = [&'static [Lane]; 2];
 
 /// The first phase keeps all cores busy, so whatever can wait runs in the second.
 const EVERY_CHANGE: Phases = [
-    &[Lane::foreground(&["test"]), Lane::foreground(&["setup", "format", "lint", "book"])],
+    &[
+        Lane::foreground(&["test"]),
+        Lane::foreground(&["setup", "format", "lint", "scripts", "book"]),
+    ],
     &[
         Lane::foreground(&["clients"]),
         // In this order, because clippy locks the build directory, which `clients` needs at first.

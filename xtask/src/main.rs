@@ -15,6 +15,7 @@ mod mac;
 mod pgo;
 mod races;
 mod release;
+mod scripts;
 mod setup;
 mod sim;
 mod soak;

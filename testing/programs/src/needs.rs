@@ -96,6 +96,7 @@ catalogue! {
         ("jq", "jq"),
     ]),
     IP "ip": Debian(&[("ip", "iproute2")]),
+    JS_CHECKS "js-checks": Npm("testdata/lint"),
     // Later versions refuse version 1 of control groups, and Debian 12's containerd.
     KUBELET "kubelet": Conda(&["kubernetes-node=1.34.3"]),
     KUBERNETES "kubernetes": Conda(&["kubernetes-server=1.34.3", "kubernetes-client=1.34.3"]),
@@ -126,6 +127,7 @@ catalogue! {
     PYTHON_ETCD "python-etcd": Python("testdata/clients/python-etcd", Some("python-etcd==0.4.5")),
     PYTORCH "pytorch": Conda(&["pytorch=2.13.0=cpu_generic*", "python=3.11"]),
     RELEASE "release": Release,
+    RUFF "ruff": Python("testdata/lint", None),
     RUST_ARM64 "rust-arm64": RustTarget("aarch64-unknown-linux-gnu"),
     RUST_MAC "rust-mac": RustTarget("aarch64-apple-darwin"),
     SCRIPT "script": Debian(&[("script", "bsdutils")]),
