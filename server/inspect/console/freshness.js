@@ -30,8 +30,9 @@ export function useStaleness() {
   /** @type {Member[]} */
   const members = state.members ?? [];
   const others = members.filter((member) => member !== localMember && /^https?:/.test(member.client_urls?.[0] ?? ""));
-  if (state.error?.lacksQuorum || (state.isCurrent && !members.some((member) => member.is_leader))) {
-    return { title: `${name} cannot reach a majority of the members`, since, others };
+  if (state.error?.lacksQuorum) return { title: `${name} has no quorum`, since, others };
+  if (state.isCurrent && !members.some((member) => member.is_leader)) {
+    return { title: `${name} has no leader`, since, others };
   }
   if (state.error?.isOffline) return { title: `${name} is not responding`, since, others };
   if (since === null) return null;

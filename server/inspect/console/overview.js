@@ -17,9 +17,9 @@ const IN_PROGRESS = 100;
  * How far the log of a member reaches, compared with the leader's. Each tenth of the track is a
  * tenfold lag.
  */
-function Track({ member }) {
+function Track({ member, hasLeader }) {
   if (!member.is_reachable && !member.is_unknown) return html`<span class="track lost"><i /></span> <span>unreachable</span>`;
-  if (!member.status) return html`<span class="quiet">unknown</span>`;
+  if (!member.status || !hasLeader) return html`<span class="quiet">unknown</span>`;
   const entries = Number(member.entries_behind ?? 0);
   const behind = entries < IN_PROGRESS ? 0 : entries;
   const part = Math.max(0.04, 1 - Math.log10(1 + behind) / 10);
@@ -42,11 +42,12 @@ function Name({ member, isSelf }) {
 function columns(localMember, { members, isPartial, isCurrent }) {
   const name = { name: "Member", cell: (member) => html`<${Name} member=${member} isSelf=${member.id === localMember?.id} />` };
   if (isPartial || !isCurrent) return [name, { name: "Client URLs", kind: "wide", cell: ({ client_urls: urls = [] }) => html`<span class="key">${urls.join(", ")}</span>` }];
+  const hasLeader = members.some((member) => member.is_leader);
   const hasCertificates = members.some(({ status }) => status?.certificates?.length);
   const status = (show) => ({ status }) => (status ? show(status) : html`<span class="quiet">unknown</span>`);
   return [
     name,
-    { name: "Replication", kind: "wide", cell: (member) => html`<${Track} member=${member} />` },
+    { name: "Replication", kind: "wide", cell: (member) => html`<${Track} member=${member} hasLeader=${hasLeader} />` },
     { name: "Data size", cell: status((one) => size(one.db_size_in_use)), kind: "number" },
     { name: "Disk free", cell: status((one) => size(one.disk_free)), kind: "number" },
     ...(hasCertificates ? [{ name: "Certificate", cell: status((one) => html`<${Certificate} certificates=${one.certificates} />`) }] : []),

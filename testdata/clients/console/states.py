@@ -14,7 +14,7 @@ import browser
 from browser import HOME, PIDS, REBOOT_LOCK, SCREENSHOTS, URLS, call, log_in, put
 from playwright.sync_api import Locator, Page, expect
 
-NO_QUORUM = "cannot reach a majority"
+NO_QUORUM = re.compile("has no (leader|quorum)")
 CHANGING_BUTTONS = re.compile("^(Add|Close|Delete|Disable|Edit|Enable|Grant|Import|New|Release|Revoke|Save|Set|Undo)")
 
 
@@ -117,8 +117,9 @@ def test_every_page_without_a_quorum(page: Page) -> None:
                 tab.reload()
             for tab in tabs:
                 expect(banner(tab)).to_contain_text(NO_QUORUM)
-                # What cannot be loaded is not known to be empty.
-                expect(tab.locator(".empty", has_text=re.compile("^No "))).to_have_count(0)
+                # What cannot be loaded is not known to be empty. `.missing` names the members left out.
+                claims = tab.locator("main:not(:has(.missing)) .empty", has_text=re.compile("^No "))
+                expect(claims).to_have_count(0)
                 picture(tab, "no-quorum-reloaded")
         expect_recovery(tabs)
 
@@ -189,8 +190,7 @@ def test_a_new_browser_signs_in_and_reads_the_diagnosis_without_a_quorum(page: P
         page.screenshot(path=f"{SCREENSHOTS}/sign-in-without-quorum.png")
         log_in(page, "root")
         problems = page.get_by_role("list", name="Needs attention")
-        expect(problems.locator("code").first).to_contain_text("quorate")
-        expect(problems).not_to_contain_text("`")
+        expect(problems).to_contain_text("reaches 1 of 3 voters")
         assert "root's" not in page.evaluate("JSON.stringify([sessionStorage, localStorage])")
         page.get_by_role("table", name="Members").get_by_role("row", name="unreachable").first.get_by_role("link").click()
         expect(page.get_by_role("main")).to_contain_text("This voter is not responding.")
@@ -211,6 +211,15 @@ def test_root_signs_in_again_after_losing_its_token_and_the_quorum(page: Page) -
         page.get_by_role("button", name="Sign in").click()
         expect(page.get_by_role("heading", name="No leader")).to_be_visible()
     expect(page.get_by_role("heading", name="All 3 members are up")).to_be_visible()
+
+
+def test_advice_shows_commands_as_code(page: Page) -> None:
+    log_in(page, "root")
+    call("maintenance/alarm", token=root_token(), action="ACTIVATE", alarm="NOSPACE")
+    problems = page.get_by_role("list", name="Needs attention")
+    expect(problems.locator("code").first).to_contain_text("quoratectl")
+    expect(problems).not_to_contain_text("`")
+    call("maintenance/alarm", token=root_token(), action="DEACTIVATE", alarm="NOSPACE")
 
 
 def test_the_form_goes_away_once_authentication_is_disabled(page: Page) -> None:
