@@ -76,15 +76,16 @@ const nextLogin = () => new Promise((resolve, reject) => {
 async function send(path, request, signal) {
   for (;;) {
     const used = token;
-    const pending = pendingLogin;
-    const exchange = await postAs(pending && path === DIAGNOSIS ? basic(pending) : used, path, request, signal);
+    const usesPassword = pendingLogin && path === DIAGNOSIS;
+    const exchange = await postAs(usesPassword ? basic(pendingLogin) : used, path, request, signal);
     if (exchange.response.ok) {
       isInUse ||= !path.startsWith("/v3/auth/");
       return exchange;
     }
     const error = await errorOf(exchange);
-    if (pending && (error.reason === "NO_USER" || (error.reason === "LOGIN_FAILED" && path === DIAGNOSIS))) {
-      await finishLogin(pending);
+    const needsToken = LOGIN_REASONS.includes(error.reason) || (usesPassword && error.reason === "LOGIN_FAILED");
+    if (pendingLogin && needsToken) {
+      await finishLogin(pendingLogin);
     } else if (LOGIN_REASONS.includes(error.reason)) {
       expire(used);
       await nextLogin();

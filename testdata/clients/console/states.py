@@ -74,6 +74,8 @@ def every_page(page: Page, user: str, home: str = HOME) -> Iterator[list[Page]]:
         tab.goto(home + address)
         log_in(tab, user)
         expect(summary(tab)).to_contain_text("leader:")
+        # A screenshot waits for the fonts, which a member that hangs does not send.
+        tab.evaluate("Promise.all([...document.fonts].map((font) => font.load())).then(() => null)")
         tabs.append(tab)
     yield tabs
     for tab in tabs:
