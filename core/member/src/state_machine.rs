@@ -499,7 +499,7 @@ impl StateMachine {
             is_internal: matches!(command.requester, Requester::Member),
             changes_auth: matches!(
                 &command.operation,
-                Operation::Auth(change) if !change.is_login()
+                Operation::Auth(change) if !change.is_login_or_logout()
             ),
         }
     }

@@ -14,7 +14,8 @@ mod wire;
 mod writes;
 
 pub use crate::format::{
-    CONVERTED_FORMAT, FIRST_FORMAT, FORMAT, GUEST_FORMAT, RENEWAL_FORMAT, TOKEN_HASH_FORMAT,
+    CONVERTED_FORMAT, FIRST_FORMAT, FORMAT, GUEST_FORMAT, LOGOUT_FORMAT, RENEWAL_FORMAT,
+    TOKEN_HASH_FORMAT,
 };
 pub use crate::request_id::RequestId;
 pub use blob::Blob;

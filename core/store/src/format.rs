@@ -31,3 +31,6 @@ pub const RENEWAL_FORMAT: u8 = 7;
 
 /// From this format on, a login is logged with only the hash of its token.
 pub const TOKEN_HASH_FORMAT: u8 = 7;
+
+/// From this format on, the log can end a single login.
+pub const LOGOUT_FORMAT: u8 = 8;

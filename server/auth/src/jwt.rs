@@ -89,6 +89,13 @@ impl Jwt {
         let name = claims["username"].as_str().filter(|name| !name.is_empty())?;
         Some((name.into(), claims["revision"].as_u64()?))
     }
+
+    /// When a valid token expires, in seconds since 1970.
+    pub(super) fn expiry_s(&self, token: &str) -> Option<u64> {
+        let claims: Value = decode(token, &self.public, &self.validation).ok()?.claims;
+        // Other issuers may write a fraction.
+        Some(claims["exp"].as_f64()?.ceil() as u64)
+    }
 }
 
 fn is_secret(method: Algorithm) -> bool {

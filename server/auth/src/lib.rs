@@ -34,7 +34,7 @@ use jwt::Jwt;
 pub use jwt::KeyError;
 pub use passwords::Passwords;
 use tokens::SimpleTokens;
-pub use tokens::hashed;
+pub use tokens::{hash as token_hash, hashed};
 
 /// Authenticates clients.
 pub struct Identities {
@@ -165,12 +165,14 @@ impl Identities {
         }
     }
 
-    /// Stores the token if this is the reply to a login. Another member may have processed that.
+    /// Stores or removes the token if this is the reply to a login or a logout. Another member may
+    /// have processed that.
     pub fn note_applied(&self, reply: &Reply) {
         let Tokens::Simple(tokens) = &self.tokens else { return };
         match reply {
             Reply::HashedLogin(login) => tokens.add(login),
             Reply::Login(login) => tokens.add_exposed(login),
+            Reply::Logout { token_hash } => tokens.remove(*token_hash),
             Reply::Done | Reply::User { .. } | Reply::Role(_) => {}
         }
     }
@@ -180,6 +182,26 @@ impl Identities {
         if let Tokens::Simple(tokens) = &self.tokens {
             tokens.remove_exposed();
         }
+    }
+
+    /// Ends the login of a simple token on this member. Returns false if it has no simple tokens.
+    pub fn end_login(&self, token: &str) -> bool {
+        let Tokens::Simple(tokens) = &self.tokens else { return false };
+        tokens.remove(token_hash(token));
+        true
+    }
+
+    /// Ends the logins of all simple tokens on this member. Their clients log in again.
+    pub fn end_all_logins(&self) {
+        if let Tokens::Simple(tokens) = &self.tokens {
+            tokens.clear();
+        }
+    }
+
+    /// When a valid JWT expires, in seconds since 1970; `None` for any other token.
+    pub fn jwt_expiry_s(&self, token: &str) -> Option<u64> {
+        let Tokens::Jwt(jwt) = &self.tokens else { return None };
+        jwt.expiry_s(token)
     }
 
     /// Identifies a caller from this member's applied state.

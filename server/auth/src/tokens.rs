@@ -5,6 +5,8 @@
 //! clients must log in again.
 //!
 //! TOKEN-1: once a cluster logs only hashes, no token that its log or its backup has is valid.
+//! TOKEN-2: a member that has caught up with a logout refuses the token, whether it has applied the
+//!     logout or received a later state.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -68,6 +70,14 @@ impl SimpleTokens {
         }
     }
 
+    pub(super) fn remove(&self, token_hash: u128) {
+        self.table().tokens.remove(&token_hash);
+    }
+
+    pub(super) fn clear(&self) {
+        self.table().tokens.clear();
+    }
+
     fn insert(&self, login: &HashedLogin, is_exposed: bool) {
         let now = Instant::now();
         let mut table = self.table();
@@ -115,8 +125,8 @@ pub fn hashed(login: &Login) -> HashedLogin {
     }
 }
 
-/// A token is random, so it needs no salt.
-fn hash(token: &str) -> u128 {
+/// What the log has in place of a token. A token is random, so it needs no salt.
+pub fn hash(token: &str) -> u128 {
     let digest = Sha256::digest(token);
     let (half, _) = digest.split_first_chunk().expect("a SHA-256 has 32 bytes");
     u128::from_le_bytes(*half)

@@ -87,7 +87,7 @@ pub use config::Config;
 pub use error::{TimeoutCause, Unavailable};
 pub use inspect::{Background, Inspector, VERSION};
 pub use leases::{Leases, MAX_RENEWALS};
-pub use login::{IdentifyError, LoginError, Logins};
+pub use login::{IdentifyError, LoginError, Logins, Logout};
 pub use members::Members;
 pub use node::Node;
 pub use open::{MemberDir, OpenError, Plan, Running, SEGMENTS_NEEDED, journal_config};

@@ -1,4 +1,4 @@
-//! Identifies clients and logs them in.
+//! Identifies clients, and logs them in and out.
 //!
 //! This member may lag behind the cluster: another one may have processed a login, or changed a
 //! password or a permission. So before a client is refused, the member catches up and checks again.
@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use quorate_auth::{Caller, Identities, NewToken};
 use quorate_store::auth::{Change, Login, Refusal};
-use quorate_store::command::TOKEN_HASH_FORMAT;
+use quorate_store::command::{LOGOUT_FORMAT, TOKEN_HASH_FORMAT};
 use quorate_store::{Operation, Requester};
 
 use crate::base::Base;
@@ -35,7 +35,23 @@ pub enum LoginError {
     Unavailable(Unavailable),
 }
 
-/// Identifies clients and logs them in.
+/// How far a logout has ended a login.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Logout {
+    /// No member that has caught up accepts the token.
+    Ended,
+    /// The token is a JWT, which cannot be ended.
+    Signed {
+        /// When it expires, in seconds since 1970.
+        expires_at_s: u64,
+    },
+    /// Only this member has ended it, because the cluster's data format has no logout.
+    NeedsUpgrade,
+    /// This member has ended it, but no quorum has confirmed that.
+    Unconfirmed,
+}
+
+/// Identifies clients, and logs them in and out.
 pub struct Logins {
     base: Arc<Base>,
     reader: Arc<Reader>,
@@ -168,9 +184,35 @@ impl Logins {
         Ok(login.token)
     }
 
-    /// Logs a login, so that the client can use its token on every member.
-    async fn replicate(&self, login: Change) -> Result<(), LoginError> {
-        let done = self.proposer.propose(&Requester::Member, Operation::Auth(login)).await;
+    /// Ends the login of a token. This member need not know the token: each member expires its
+    /// tokens by itself, so the others may still accept it.
+    pub async fn log_out(&self, token: &str) -> Logout {
+        if let Some(expires_at_s) = self.identities().jwt_expiry_s(token) {
+            return Logout::Signed { expires_at_s };
+        }
+        // This comes first, because it needs no quorum.
+        if !self.identities().end_login(token) {
+            return Logout::Ended;
+        }
+        // The upgrade may have been finished through another member just now.
+        if self.reader.read_index().await.is_err() {
+            return Logout::Unconfirmed;
+        }
+        if self.reader.format().await < LOGOUT_FORMAT {
+            // This member may have applied the login only while it caught up.
+            self.identities().end_login(token);
+            return Logout::NeedsUpgrade;
+        }
+        let token_hash = quorate_auth::token_hash(token);
+        match self.replicate(Change::Logout { token_hash }).await {
+            Ok(()) => Logout::Ended,
+            Err(_) => Logout::Unconfirmed,
+        }
+    }
+
+    /// Logs a login or a logout, so that it takes effect on every member.
+    async fn replicate(&self, change: Change) -> Result<(), LoginError> {
+        let done = self.proposer.propose(&Requester::Member, Operation::Auth(change)).await;
         match done.map_err(LoginError::Unavailable)?.result {
             Ok(_) => Ok(()),
             Err(quorate_store::Refusal::Auth(refusal)) => Err(LoginError::Refused(refusal)),

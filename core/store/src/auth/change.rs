@@ -18,6 +18,11 @@ pub enum Change {
     Login(Login),
     /// The same, without revealing the token to the readers of the log.
     HashedLogin(HashedLogin),
+    /// Ends the login of a token. The store has no tokens, so it only passes the hash on.
+    Logout {
+        /// As [`HashedLogin::token_hash`].
+        token_hash: u128,
+    },
     /// Creates a user.
     AddUser {
         /// Not empty, and not taken.
@@ -82,9 +87,9 @@ pub enum Change {
 }
 
 impl Change {
-    /// Whether it is a login, which changes nothing.
-    pub fn is_login(&self) -> bool {
-        matches!(self, Self::Login(_) | Self::HashedLogin(_))
+    /// Whether it is a login or a logout, which change no users or roles.
+    pub fn is_login_or_logout(&self) -> bool {
+        matches!(self, Self::Login(_) | Self::HashedLogin(_) | Self::Logout { .. })
     }
 }
 
@@ -104,6 +109,7 @@ impl Auth {
                 self.check_login(&login.user, login.revision)?;
                 return Ok((Reply::HashedLogin(login), 0));
             }
+            Change::Logout { token_hash } => return Ok((Reply::Logout { token_hash }, 0)),
             Change::Enable => self.enable(format)?,
             Change::Disable => self.disable(),
             Change::AddUser { name, password } => self.add_user(name, password)?,

@@ -37,6 +37,11 @@ pub enum Reply {
     Login(Login),
     /// To a login with a hash.
     HashedLogin(HashedLogin),
+    /// To a logout.
+    Logout {
+        /// As [`HashedLogin::token_hash`].
+        token_hash: u128,
+    },
     /// For v2: a created or updated user.
     User {
         /// Whether the user is new.

@@ -57,6 +57,7 @@ wire! {
         11 => GrantPermission { role, range as Copied, access },
         12 => RevokePermission { role, range as Copied },
         13 => HashedLogin(login),
+        14 => Logout { token_hash },
     } else Tree
 }
 

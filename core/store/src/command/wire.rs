@@ -17,7 +17,7 @@ use super::{
     Blob, Command, Compare, DeleteRange, Op, Operand, Operation, Put, Range, Relation, RequestId,
     RequestLimits, Sort, SortTarget, Txn, UndoMark, UndoTarget,
 };
-use crate::format::{FIRST_FORMAT, FORMAT, TOKEN_HASH_FORMAT};
+use crate::format::{FIRST_FORMAT, FORMAT, LOGOUT_FORMAT, TOKEN_HASH_FORMAT};
 
 /// The format of [`MemberChange::Branch`], and of operations that omit the compared key.
 const BRANCH_FORMAT: u8 = 6;
@@ -293,6 +293,7 @@ impl Operation {
         match self {
             Self::UpgradeFormat => FORMAT,
             Self::Auth(auth::Change::HashedLogin(_)) => TOKEN_HASH_FORMAT,
+            Self::Auth(auth::Change::Logout { .. }) => LOGOUT_FORMAT,
             Self::LeaseRenew { .. } | Self::LeaseEnds { .. } | Self::Auth(_) => 2,
             Self::Mirror(_) | Self::LeaseRenewBatch { .. } => 3,
             Self::Member {

@@ -79,6 +79,13 @@ fn commands_of_format_7_are_stable() {
     commands_are(golden, vec![("log in with a hash", Operation::Auth(Change::HashedLogin(login)))]);
 }
 
+#[test]
+fn a_logout_is_stable() {
+    let token_hash = 0x0123_4567_89ab_cdef_0011_2233_4455_6677;
+    let logout = Operation::Auth(Change::Logout { token_hash });
+    commands_are(Golden::open("golden_v8/logout"), vec![("log out", logout)]);
+}
+
 /// The txn with which Kubernetes updates an object.
 fn compare_and_swap() -> Operation {
     let range = KeyRange::point(text("key"));

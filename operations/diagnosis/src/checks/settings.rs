@@ -66,6 +66,7 @@ const FIXED_BY_FORMAT: &[(u32, &str)] = &[
     (7, "its log and its backup contain valid login tokens"),
     (7, "a full quota ends v2 locks"),
     (7, "`auth enable` cannot end guest access"),
+    (8, "signing out of the console ends the login on only one member"),
 ];
 
 /// The cluster writes an older data format than a member could.

@@ -12,6 +12,7 @@ use quorate_member::{
     Committed, Effect, Halt, Input, LogRequest, Member, Now, Purged, Resources, Space, StateMachine,
 };
 use quorate_store::ValueAt;
+use quorate_store::command::LOGOUT_FORMAT;
 
 use super::EventLoop;
 use crate::disk::FsDisk;
@@ -89,6 +90,10 @@ impl Host for Server<'_> {
             // Under the write lock, so that a multi-step read notices the swap at its next step.
             parts.base.state.installs.fetch_add(1, Ordering::Relaxed);
             parts.publish_replacement(current.store());
+            // The skipped entries may include logouts, and the state has no tokens (TOKEN-2).
+            if current.format() >= LOGOUT_FORMAT {
+                parts.base.published.identities.end_all_logins();
+            }
             old
         };
         // Dropping an index of millions of keys takes a while.

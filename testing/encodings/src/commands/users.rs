@@ -35,6 +35,9 @@ impl Commands {
                 let token_hash = 0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10;
                 Change::HashedLogin(HashedLogin { user: user.into(), token_hash, revision })
             }
+            5 if self.format >= 8 => {
+                Change::Logout { token_hash: 0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10 }
+            }
             4..8 => Change::AddUser { name: user, password: self.password() },
             8 => Change::DeleteUser { name: user },
             9 => Change::SetPassword { name: user, password: "new hash".to_owned() },
