@@ -26,7 +26,7 @@ mod wire;
 
 use bytes::Bytes;
 
-pub use contender::{Contender, LockGrant, Next};
+pub use contender::{Contender, LockGrant, Next, key_suffix};
 pub use election::{LeaderStatus, leader};
 pub use semaphore::{InvalidSemaphore, Semaphore, SemaphoreError};
 #[cfg(feature = "store")]

@@ -103,7 +103,7 @@ impl LeaseQuery {
                     }
                     Renewal::ByLog => out.u8(2),
                 },
-                Self::TimeLeft if consensus.is_lease_outdated(lease) => {}
+                Self::TimeLeft if consensus.is_lease_outdated(lease) => return Bytes::new(),
                 Self::TimeLeft => match consensus.lease_left(now, lease) {
                     None => out.u8(0),
                     Some(LeaseRemaining { left_ms, ttl_s }) => {

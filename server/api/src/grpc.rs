@@ -169,10 +169,15 @@ impl Api {
         if self.node.cluster().check_not_leaderless().is_err() {
             return Err(status::write_without_leader(self.source));
         }
+        let writes_keys =
+            matches!(operation, Operation::Put(_) | Operation::DeleteRange(_) | Operation::Txn(_));
         let proposed = self.node.proposer().propose_for_client(api, requester, operation).await;
         // There are two kinds of failure: no outcome from the cluster, or a rejection by the store.
         let Outcome { revision, result } = proposed.map_err(status::unavailable)?;
         let reply = result.map_err(status::refused)?;
+        if writes_keys {
+            self.node.metrics().writers.count(requester);
+        }
         Ok((self.header(revision), reply))
     }
 }

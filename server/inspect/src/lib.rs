@@ -1,9 +1,9 @@
 //! The Inspect service: what operators see of a running member.
 //!
 //! Everything is read when it is requested, except for the samples and events of `Activity`.
-//! Calls about keys require permission for these keys. Every user may call `Decode`, and only root
-//! the others. [`quorate_api::grpc::Policy`] declares that, and `quorate_api` admits each call
-//! before it reaches [`handle`].
+//! Calls about keys require permission for these keys. Every user may call `Decode` and `Logout`,
+//! and only root the others. [`quorate_api::grpc::Policy`] declares that, and `quorate_api` admits
+//! each call before it reaches [`handle`].
 //!
 //! Keys may be as long as a request, so work and responses are limited in bytes as well as in
 //! items.
@@ -18,6 +18,9 @@ pub mod console;
 mod decode;
 mod details;
 mod handlers;
+mod leases;
+mod locks;
+mod logout;
 mod members;
 mod moments;
 mod names;
@@ -85,6 +88,9 @@ async fn execute(
         InspectMethod::BackupPeriods => framed(&inspect.backup_periods().await?),
         InspectMethod::Clients => framed(&inspect.clients(&decode(message)?)),
         InspectMethod::Watches => framed(&inspect.watches(&decode(message)?)),
+        InspectMethod::Leases => framed(&inspect.leases(requester, decode(message)?).await?),
+        InspectMethod::Locks => framed(&inspect.locks(requester, decode(message)?).await?),
+        InspectMethod::Logout => framed(&inspect.log_out(decode(message)?).await),
         InspectMethod::CloseClient => inspect.close_client(decode(message)?).await?,
     })
 }
@@ -101,9 +107,9 @@ async fn memory_bytes(api: &Api, method: InspectMethod) -> u64 {
         M::Members | M::Resize | M::FinishUpgrade | M::CloseClient | M::Clients | M::Activity => {
             return 0;
         }
-        M::Backups | M::BackupPeriods => return 0,
+        M::Backups | M::BackupPeriods | M::Logout => return 0,
         M::Watches | M::Names | M::Usage | M::Writes | M::Decode => 3 * page_bytes,
-        M::Revisions => 3 * page_bytes,
+        M::Revisions | M::Leases | M::Locks => 3 * page_bytes,
         M::RangeAt => 32 * MIB,
         M::Deletions => 32 * MIB + 2 * page_bytes,
         M::Recover => 256 * MIB,

@@ -7,6 +7,7 @@
 
 use std::borrow::Cow;
 use std::collections::HashMap;
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use quorate_api::grpc::{self, framed};
@@ -20,6 +21,7 @@ use quorate_proto::inspect::{
 };
 use quorate_proto::list::limit;
 use quorate_proto::recipes::below;
+use quorate_proto::time::unix_ms;
 use quorate_store::{Key, KeyKind, KeyRange, KeyVersion, Position, Requester, Revision, Store};
 use tonic::Status;
 
@@ -379,6 +381,7 @@ impl InspectApi<'_> {
         let (first, latest) = self.api.view(bounds).await;
         let mut writes_by_group = WriteSums::new(groups);
         let mut next = Some(Position::start_of(first));
+        let mut period_start = None;
         while let Some(at) = next {
             long_read_turn().await;
             let step = self.api.node.reader().view(|store| changes(store, at));
@@ -386,11 +389,17 @@ impl InspectApi<'_> {
             let mut pace = Pace::default();
             for (key, wall_ms) in piece {
                 pace.wait(&key).await;
+                period_start.get_or_insert(wall_ms);
                 writes_by_group.add(&key, wall_ms);
             }
             next = rest;
         }
+        let period_ms = match period_start {
+            None | Some(0) => 0,
+            Some(start) => unix_ms(SystemTime::now()).saturating_sub(start).max(1),
+        };
         Ok(framed(&WritesResponse {
+            period_ms,
             header: Some(self.api.header(latest)),
             since_revision: first.previous().to_wire(),
             ..writes_by_group.into_response(limit(request.limit, LIMIT))

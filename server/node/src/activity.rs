@@ -26,7 +26,7 @@ use crate::backup::Backups;
 use crate::base::Base;
 use crate::clients::Clients;
 use crate::links::RequestKind;
-use crate::metrics::buckets;
+use crate::metrics::{buckets, client_totals};
 use crate::mutex::Mutex;
 use crate::process::wall_clock;
 use crate::quarantine::describe;
@@ -35,6 +35,8 @@ use crate::quarantine::describe;
 const OBSERVATION_INTERVAL: Duration = Duration::from_millis(250);
 /// How long to wait for another member.
 const TIMEOUT: Duration = Duration::from_secs(2);
+/// The number of leases whose grants a request can ask for.
+const MAX_REQUESTED_GRANTS: usize = 10_000;
 
 /// Why another member has not served a request. The text follows the member's name.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
@@ -68,13 +70,14 @@ impl Activity {
     }
 
     /// The activity of all members, without a header. Waits at most two seconds for the others.
-    pub async fn of_cluster(&self, request: ActivityRequest) -> ActivityResponse {
+    pub async fn of_cluster(&self, mut request: ActivityRequest) -> ActivityResponse {
+        request.leases.truncate(MAX_REQUESTED_GRANTS);
         let names = self.base.state.view(|state_machine| {
             let members = state_machine.membership().members().values();
             members.map(|member| (member.id, name_of(member))).collect::<Vec<_>>()
         });
         let members = names.await.into_iter().map(async |(id, name)| {
-            let activity = self.of_member(id, request).await;
+            let activity = self.of_member(id, &request).await;
             // An unreachable member stays in the list with its error, instead of failing the whole
             // call.
             let activity = activity.unwrap_or_else(|error| MemberActivity {
@@ -117,20 +120,26 @@ impl Activity {
     /// Serves [`Self::of_cluster`] of another member; `None` if the request is malformed.
     pub(crate) fn respond(&self, request: Bytes) -> Option<Bytes> {
         let request = ActivityRequest::decode(request).ok()?;
-        Some(self.local_activity(request).encode_to_vec().into())
+        Some(self.local_activity(&request).encode_to_vec().into())
     }
 
     /// Records events and samples until the member is `closed`.
     pub(crate) async fn record(self: Arc<Self>, closed: impl Future<Output = ()>) {
         let mut closed = pin!(closed);
+        let metrics = self.base.process.metrics();
         loop {
-            let observation = self.base.state.view(|state_machine| self.observe(state_machine));
+            let observation = self.base.state.view(|state_machine| {
+                let leases = state_machine.store().leases();
+                metrics.lease_grants.sweep(|lease| leases.contains_key(&lease));
+                self.observe(state_machine)
+            });
             let observation = observation.await;
             self.events.lock().observe(observation);
             let (_, uptime) = self.base.process.started();
             if self.samples.lock().is_due(uptime) {
                 let totals = self.totals(uptime);
                 self.samples.lock().add(wall_clock(), totals);
+                metrics.writers.begin_interval();
             }
             tokio::select! {
                 () = &mut closed => return,
@@ -142,7 +151,7 @@ impl Activity {
     async fn of_member(
         &self,
         member: u64,
-        request: ActivityRequest,
+        request: &ActivityRequest,
     ) -> Result<MemberActivity, NoAnswer> {
         if member == self.base.process.member_id() {
             return Ok(self.local_activity(request));
@@ -171,7 +180,8 @@ impl Activity {
         }
     }
 
-    fn local_activity(&self, request: ActivityRequest) -> MemberActivity {
+    fn local_activity(&self, request: &ActivityRequest) -> MemberActivity {
+        let metrics = self.base.process.metrics();
         let mut activity = MemberActivity {
             // Never 0, so the message is not empty like the response of an older version.
             id: self.base.process.member_id(),
@@ -182,13 +192,15 @@ impl Activity {
         activity.events = self.events.lock().newest(request.events as usize);
         if let limit @ 1.. = limit(request.clients.into(), 0) {
             (activity.clients, activity.client_count) = self.clients.connections(limit);
-            activity.lease_clients = self.base.process.metrics().lease_clients.list();
+            activity.lease_clients = metrics.lease_clients.list();
+            activity.client_totals = Some(client_totals(&metrics.writers, &metrics.lease_grants));
         }
+        let grants = request.leases.iter().filter_map(|lease| metrics.lease_grants.get(*lease));
+        activity.lease_grants = grants.collect();
         if let limit @ 1.. = limit(request.watches.into(), 0) {
             (activity.watches, activity.watch_count) = self.clients.watches(limit);
         }
         if request.methods {
-            let metrics = self.base.process.metrics();
             let v3 = metrics.calls.called().map(|(_, calls)| calls);
             activity.methods = v3.chain(metrics.tree.called()).collect();
         }

@@ -56,6 +56,21 @@ impl Leases {
         Ok(self.call(LeaseQuery::TimeLeft, &[lease]).await?[0])
     }
 
+    /// [`Self::lease_left`] for any number of leases, in their order.
+    ///
+    /// # Errors
+    /// As [`Self::lease_left`].
+    pub async fn leases_left(
+        &self,
+        leases: &[i64],
+    ) -> Result<Vec<Option<LeaseRemaining>>, Unavailable> {
+        let mut results = Vec::new();
+        for batch in leases.chunks(MAX_RENEWALS) {
+            results.extend(self.call(LeaseQuery::TimeLeft, batch).await?);
+        }
+        Ok(results)
+    }
+
     async fn call(
         &self,
         query: LeaseQuery,

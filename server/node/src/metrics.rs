@@ -8,12 +8,16 @@
 mod applied;
 mod call;
 mod calls;
+mod client_totals;
 mod last_long;
 mod lease_clients;
+mod lease_grants;
+mod origin;
 mod peers;
 mod series;
 mod sync_window;
 mod tree;
+mod writers;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -25,12 +29,15 @@ pub use applied::Applied;
 pub use call::Call;
 pub use calls::Calls;
 pub(crate) use calls::buckets;
+pub(crate) use client_totals::client_totals;
 pub use last_long::LastLong;
 pub use lease_clients::LeaseClients;
+pub use lease_grants::LeaseGrants;
 pub use peers::{Peer, Peers};
 pub use series::{Outcomes, StepBounds, StepTimes};
 pub use sync_window::SyncWindow;
 pub use tree::{TreeCounts, WriteKind};
+pub use writers::Writers;
 
 /// Lines that an output of the server's log has lost. The log belongs to the process.
 pub static LOST_LOG_LINES: AtomicU64 = AtomicU64::new(0);
@@ -57,6 +64,8 @@ pub struct Metrics {
     pub leader_changes: Counter,
     pub leases_renewed: Counter,
     pub lease_clients: LeaseClients,
+    pub lease_grants: LeaseGrants,
+    pub writers: Writers,
     /// Range requests that were served without the log.
     pub ranges: Counter,
     /// The time that reading took for failed and for successful ranges, without waiting for the

@@ -50,6 +50,13 @@ pub struct LockGrant {
     pub revision: i64,
 }
 
+/// What follows the lock's name in the key of the contender with this lease.
+pub fn key_suffix(lease: i64) -> String {
+    // Some clients choose negative ids. Format them as Go does.
+    let sign = if lease < 0 { "-" } else { "" };
+    format!("/{sign}{:x}", lease.unsigned_abs())
+}
+
 impl Contender {
     /// Contends for the lock with this name. If `lease` already holds the lock, the contender gets
     /// it immediately.
@@ -65,10 +72,7 @@ impl Contender {
 
     fn new(name: &[u8], lease: i64, proposal: Option<Bytes>) -> Self {
         let prefix = [name, b"/"].concat();
-        // Some clients choose negative ids. Format them as Go does.
-        let sign = if lease < 0 { "-" } else { "" };
-        let lease_hex = format!("{sign}{:x}", lease.unsigned_abs());
-        let key = [&prefix, lease_hex.as_bytes()].concat();
+        let key = [name, key_suffix(lease).as_bytes()].concat();
         Self { prefix: prefix.into(), key: key.into(), lease, proposal, created: 0 }
     }
 

@@ -70,7 +70,8 @@ impl Api {
         checked.map_err(status::refused)?;
         match self.propose(requester, bytes, operation).await? {
             (header, Reply::LeaseGranted { id, ttl_s: ttl }) => {
-                self.node.metrics().lease_clients.count_grant();
+                self.node.metrics().lease_clients.count_grant(requester);
+                self.node.metrics().lease_grants.add(id, requester);
                 Ok(LeaseGrantResponse { header: Some(header), id, ttl, error: String::new() })
             }
             (_, other) => Err(status::mismatch(&other)),
@@ -92,7 +93,7 @@ impl Api {
         let bytes = request.encoded_len();
         let operation = Operation::LeaseRevoke { id };
         let (header, _) = self.propose(requester, bytes, operation).await?;
-        self.node.metrics().lease_clients.count_revocation();
+        self.node.metrics().lease_clients.count_revocation(requester);
         Ok(LeaseRevokeResponse { header: Some(header) })
     }
 
@@ -274,7 +275,7 @@ impl Api {
     }
 
     /// Refuses a request about leases in a mirror, where leases do not expire.
-    async fn refuse_in_mirror(&self) -> Result<(), Status> {
+    pub async fn refuse_in_mirror(&self) -> Result<(), Status> {
         if self.view(|store| store.mirror().is_some()).await {
             return Err(status::refused(mirror::Refusal::ReadOnly.into()));
         }

@@ -257,6 +257,11 @@ const fn inspect(method: InspectMethod) -> Policy {
             privileged(&["inspect/client/close"]).requires(Nothing).needs_apply(false)
         }
         InspectMethod::Watches => read(Root, &["inspect/watches"]).requires(Nothing),
+        // They leave out what the user may not read.
+        InspectMethod::Leases => read(User, &["inspect/leases"]).requires(AllKeys).may_wait(),
+        InspectMethod::Locks => read(User, &["inspect/locks"]).requires(AllKeys).may_wait(),
+        // Like a login, it changes no data, so a read-only console may call it.
+        InspectMethod::Logout => read(User, &["inspect/logout"]).audited(),
         // A request has two values of up to 4 MiB.
         InspectMethod::Decode => {
             Policy { max_bytes: Some(9 << 20), ..read(User, &["inspect/decode"]) }

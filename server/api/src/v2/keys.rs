@@ -250,6 +250,9 @@ async fn write(
         .await;
     let outcome = proposed.map_err(unavailable)?;
     node.metrics().tree.wrote(kind, outcome.result.is_ok());
+    if outcome.result.is_ok() {
+        node.metrics().writers.count(&caller.requester);
+    }
     // v2 returns the previous value with a write, which a write-only user must not see.
     let is_readable = access::may_read_back(node, &caller.requester, caller.path).await;
     let hide = |result: &mut _| {

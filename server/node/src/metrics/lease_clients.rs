@@ -1,13 +1,13 @@
 //! Counts the leases that each client grants and revokes, so that operators can find a leak.
-//!
-//! A client is a user on a host, and not a connection: a script may connect anew for each lease.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use quorate_net::{CONNECTION, OpenConnection};
+use quorate_net::CONNECTION;
 use quorate_proto::inspect::LeaseClient;
+use quorate_store::Requester;
+
+use super::origin::Origin;
 
 const MAX_CLIENTS: usize = 256;
 
@@ -15,51 +15,34 @@ const MAX_CLIENTS: usize = 256;
 #[derive(Debug, Default)]
 pub struct LeaseClients(Mutex<BTreeMap<Origin, Counts>>);
 
-#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
-struct Origin {
-    /// `None` for a Unix socket.
-    host: Option<IpAddr>,
-    user: Option<Arc<str>>,
-}
-
 #[derive(Debug, Default)]
 struct Counts {
     granted: u64,
     revoked: u64,
 }
 
-impl Origin {
-    fn of(connection: &OpenConnection) -> Self {
-        let address = connection.address;
-        Self {
-            host: (address.port() != 0).then(|| address.ip().to_canonical()),
-            user: connection.user().or_else(|| connection.common_name.get().cloned()),
-        }
-    }
-}
-
 impl LeaseClients {
     /// Counts a grant to the client that this task serves, if there is one.
-    pub fn count_grant(&self) {
+    pub fn count_grant(&self, requester: &Requester) {
         let _ = CONNECTION.try_with(|connection| {
             connection.leases_granted.increment();
-            self.update(Origin::of(connection), |counts| counts.granted += 1);
+            self.update(Origin::of(connection, requester), |counts| counts.granted += 1);
         });
     }
 
     /// As [`Self::count_grant`], for a revocation.
-    pub fn count_revocation(&self) {
+    pub fn count_revocation(&self, requester: &Requester) {
         let _ = CONNECTION.try_with(|connection| {
             connection.leases_revoked.increment();
-            self.update(Origin::of(connection), |counts| counts.revoked += 1);
+            self.update(Origin::of(connection, requester), |counts| counts.revoked += 1);
         });
     }
 
     pub(crate) fn list(&self) -> Vec<LeaseClient> {
         let clients = self.clients();
         let clients = clients.iter().map(|(origin, counts)| LeaseClient {
-            host: origin.host.map(|host| host.to_string()).unwrap_or_default(),
-            user: origin.user.as_deref().unwrap_or_default().to_owned(),
+            host: origin.host_text(),
+            user: origin.user_text(),
             granted: counts.granted,
             revoked: counts.revoked,
         });

@@ -19,6 +19,8 @@ mod findings;
 mod history;
 mod http;
 mod join;
+mod locks;
+mod logout;
 #[cfg(target_os = "linux")]
 mod no_fsync;
 mod older_backup;

@@ -151,6 +151,8 @@ fn inspect(method: InspectMethod, fixture: &Fixture, copy: usize) -> Vec<Request
             "all keys",
             encode!(WritesRequest; grouping: by_key, limit: 10_000, since_revision: 1),
         ),
+        I::Leases => one("all leases", encode!(LeasesRequest; limit: 10_000)),
+        I::Locks => one("all locks", encode!(LocksRequest; limit: 10_000)),
         I::Decode => vec![
             request("nearly too many items", 1, &decode(30_000)),
             request("the most items", 1, &decode(250_000)),
@@ -182,7 +184,7 @@ fn inspect(method: InspectMethod, fixture: &Fixture, copy: usize) -> Vec<Request
         I::Members | I::Resize | I::FinishUpgrade | I::Activity | I::Backups | I::BackupPeriods => {
             Vec::new()
         }
-        I::Clients | I::CloseClient | I::Watches => Vec::new(),
+        I::Clients | I::CloseClient | I::Watches | I::Logout => Vec::new(),
         // Only a range from the backup has keys.
         I::RangeAt => Vec::new(),
     }

@@ -145,10 +145,14 @@ fn print_usage(context: &Context, response: &UsageResponse) -> Result<(), Failur
 fn print_writes(context: &Context, response: &WritesResponse) -> Result<(), Failure> {
     let mut rows = response.groups.clone();
     rows.push(Writes { name: "(all)".into(), ..response.total.clone().unwrap_or_default() });
-    // The clocks of members may differ, and a rate over less than a second says nothing.
-    let period_ms = response.last_at.saturating_sub(response.first_at);
+    // An older member reports no period. Its two times may come from different clocks.
+    let period_ms = match response.period_ms {
+        0 => response.last_at.saturating_sub(response.first_at),
+        period_ms => period_ms,
+    };
     context.print.columns(response, &rows, |writes| {
         let rate = match period_ms {
+            // A rate over less than a second says nothing.
             0..1_000 => "-".to_owned(),
             _ => format!("{:.1}", writes.count as f64 * 60e3 / period_ms as f64),
         };

@@ -25,7 +25,7 @@ fn samples_of_another_member_count_its_requests_but_not_those_of_operators() {
             member.samples.iter().map(|sample| sample.requests).sum()
         };
         let response = loop {
-            let response = inspect.activity(request).await.expect("it serves");
+            let response = inspect.activity(request.clone()).await.expect("it serves");
             let response = response.into_inner();
             let [first, second] = &response.members[..] else {
                 panic!("{response:?}");

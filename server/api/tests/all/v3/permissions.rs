@@ -43,6 +43,7 @@ fn request(method: Method) -> Value {
         "Unlock" => json!({"key": key}),
         "Proclaim" | "Resign" => json!({"leader": leader}),
         "Authenticate" => json!({"name": "al", "password": "pw"}),
+        "Logout" => json!({"token": "unknown"}),
         "UserGet" => json!({"name": "al"}),
         "RoleGet" => json!({"role": "r"}),
         _ if method == Method::Stream(StreamMethod::Watch) => {
@@ -166,6 +167,7 @@ fn only_the_specified_methods_are_open_to_all_clients_or_all_users() {
     assert_eq!(names(Permission::Public), "AuthStatus Check List Watch");
     assert_eq!(
         names(Permission::User),
-        "LeaseGrant LeaseTimeToLive MemberList Alarm Status UserGet RoleGet Decode Revisions"
+        "LeaseGrant LeaseTimeToLive MemberList Alarm Status UserGet RoleGet Leases Locks Logout \
+         Decode Revisions"
     );
 }
