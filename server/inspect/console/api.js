@@ -3,12 +3,13 @@
 
 import { fromText, toBase64 } from "./bytes.js";
 import { store } from "./state.js";
+import { lastSignOut, newLoginId } from "./tabs.js";
 import { CallError, errorOf, post } from "./transport.js";
 
 const LOGIN = "login";
 
 /** The login from before a reload. A browser may forbid the storage. */
-function storedLogin() {
+export function storedLogin() {
   try {
     return JSON.parse(sessionStorage.getItem(LOGIN)) ?? {};
   } catch {
@@ -37,7 +38,7 @@ function setToken(next, user) {
   token = next;
   pendingLogin = null;
   try {
-    if (token) sessionStorage.setItem(LOGIN, JSON.stringify({ user, token }));
+    if (token) sessionStorage.setItem(LOGIN, JSON.stringify({ user, token, id: newLoginId(), lastSignOut: lastSignOut(user) }));
     else sessionStorage.removeItem(LOGIN);
   } catch {
     // The login then ends with the page.
@@ -191,8 +192,11 @@ export async function skipNeedlessLogin(signal) {
   if (!enabled && session.get().needsLogin) leaveLogin();
 }
 
-export function logOut() {
+/** Forgets the login in this tab, and returns its token. sign-out.js ends it on the server. */
+export function discardLogin() {
+  const discardedToken = token;
   setToken(null);
   isInUse = false;
   session.set({ user: null, needsLogin: true, isInPlace: false });
+  return discardedToken;
 }

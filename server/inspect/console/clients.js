@@ -1,12 +1,13 @@
-// The Clients page: connections to all members, grouped by host and user, and what they watch.
+// The Clients page: who writes, has leases and watches on all members, by host and user.
 
 import { call } from "./api.js";
 import { fromBase64, fromText, prefixEnd } from "./bytes.js";
+import { groupsOf } from "./client-groups.js";
 import { measured, number, plural, size } from "./format.js";
 import { attempt, confirm, Failure, Heading, mayWrite, MemberLink, Missing, say, Table, Time } from "./parts.js";
 import { useLive } from "./state.js";
 import { Bytes } from "./text.js";
-import { html, useRef } from "./vendor/preact.js";
+import { html, useRef, useState } from "./vendor/preact.js";
 
 const EVERY = 3;
 /** The number of connections and of watches of each member. */
@@ -31,31 +32,18 @@ async function load(last, signal) {
     { ...watch, member, behind: Number(watch.behind ?? 0), address: addresses.get(keyOf(member, watch.client_id)) })));
   clients.sort((a, b) => b.requests - a.requests);
   watches.sort((a, b) => b.behind - a.behind);
-  return { members, clients, watches };
+  const totals = members.flatMap((member) => member.client_totals?.clients ?? []);
+  return { members, groups: groupsOf(clients, totals), watches };
 }
 
-const hostOf = ({ address }) => address?.replace(/:\d+$/, "") || "Unix socket";
-const userOf = (client) => client.user || client.common_name || "";
+/** The orders of the clients: the largest first, by the first field in which they differ. */
+const ORDERS = {
+  Writes: ["recent_writes", "leases", "writes", "requests"],
+  Leases: ["leases", "recent_writes", "requests"],
+  Requests: ["requests", "recent_writes"],
+};
 
-/** Sums up the connections of each host and user. The group with the most requests comes first. */
-function groupsOf(clients) {
-  const byHostAndUser = Map.groupBy(clients, (client) => `${hostOf(client)} ${userOf(client)}`);
-  const groups = Array.from(byHostAndUser, ([key, connections]) => {
-    const sum = (field) => connections.reduce((total, client) => total + Number(client[field] ?? 0), 0);
-    return {
-      key,
-      connections,
-      host: hostOf(connections[0]),
-      user: userOf(connections[0]),
-      rate: connections.some(({ rate }) => rate !== undefined) ? sum("rate") : undefined,
-      requests: sum("requests"),
-      received_bytes: sum("received_bytes"),
-      sent_bytes: sum("sent_bytes"),
-      watches: sum("watches"),
-    };
-  });
-  return groups.sort((a, b) => b.requests - a.requests);
-}
+const sorted = (groups, fields) => groups.toSorted((a, b) => fields.map((field) => b[field] - a[field]).find(Boolean) ?? 0);
 
 function summary({ members }) {
   const answering = members.filter(({ error }) => !error);
@@ -81,11 +69,17 @@ const TRAFFIC_COLUMNS = [
   { name: "Watches", cell: ({ watches }) => number(watches), kind: "number" },
 ];
 
+/** Traffic is counted only for open connections, so without one it is unknown. */
+const ofOpenConnections = (column) => ({ ...column, cell: (group) => (group.connections.length ? column.cell(group) : "–") });
+
 const GROUP_COLUMNS = [
   { name: "Host", cell: ({ host }, toggle) => html`<button ...${toggle}><span class="key">${host}</span></button>` },
   { name: "User", cell: ({ user }) => (user ? html`<${Bytes} bytes=${fromText(user)} />` : html`<span class="quiet">none</span>`) },
+  { name: "Writes/min", cell: (group) => number(group.recent_writes), kind: "number" },
+  { name: "Writes", cell: ({ writes }) => number(writes), kind: "number" },
+  { name: "Leases", cell: ({ leases }) => number(leases), kind: "number" },
   { name: "Connections", cell: ({ connections }) => number(connections.length), kind: "number" },
-  ...TRAFFIC_COLUMNS,
+  ...TRAFFIC_COLUMNS.map(ofOpenConnections),
 ];
 
 const connectionColumns = (reload) => [
@@ -115,17 +109,43 @@ const WATCH_COLUMNS = [
   { name: "Lag", cell: ({ behind }) => (behind ? plural(behind, "revision") : "up to date"), kind: "number" },
 ];
 
+/** Names the client with the largest value of a field. */
+function Top({ name, groups, field, unit }) {
+  const [top] = sorted(groups, [field]);
+  return top?.[field] > 0 && html`
+    <div>
+      <dt>${name}</dt>
+      <dd>${top.user && html`<${Bytes} bytes=${fromText(top.user)} /> at `}<span class="key">${top.host}</span> (${plural(top[field], unit)})</dd>
+    </div>`;
+}
+
+function OlderMembers({ members }) {
+  const names = members.filter((member) => !member.error && !member.client_totals).map(({ name }) => name);
+  return names.length > 0 && html`<p class="notice">Writes and leases through ${names.join(", ")} are missing: older versions don't count them.</p>`;
+}
+
 export function Clients() {
+  const [order, setOrder] = useState("Writes");
   const last = useRef(new Map());
   const { data, error, reload } = useLive((signal) => load(last, signal), [], EVERY);
   const details = (group) => html`
-    <${Table} label="Connections of ${group.key}" columns=${connectionColumns(reload)} rows=${group.connections} id=${({ key }) => key} />`;
+    <${Table} label="Connections of ${group.key}" columns=${connectionColumns(reload)} rows=${group.connections} id=${({ key }) => key} empty="No open connections." />`;
   return html`
     <${Heading} title="Clients" note=${data && summary(data)} />
     <${Failure} error=${error} />
+    ${!data && !error && html`<p class="quiet" role="status">Loading…</p>`}
     ${data && html`
       <${Missing} members=${data.members} />
-      <${Table} label="Clients" columns=${GROUP_COLUMNS} rows=${groupsOf(data.clients)} details=${details} id=${({ key }) => key} empty="No clients connected." />
+      <${OlderMembers} members=${data.members} />
+      <dl class="facts">
+        <${Top} name="Most writes in the last minute" groups=${data.groups} field="recent_writes" unit="write" />
+        <${Top} name="Most leases" groups=${data.groups} field="leases" unit="lease" />
+      </dl>
+      <div class="choice" role="group" aria-label="Sort by">
+        ${Object.keys(ORDERS).map((name) => html`<button aria-pressed=${String(name === order)} onClick=${() => setOrder(name)}>By ${name.toLowerCase()}</button>`)}
+      </div>
+      <${Table} label="Clients" columns=${GROUP_COLUMNS} rows=${sorted(data.groups, ORDERS[order])} details=${details} id=${({ key }) => key} empty="No clients connected." />
+      <p class="quiet">Writes and live leases are counted since each member's start, and include closed connections. The other columns cover open connections.</p>
       ${data.members.some((member) => member.client_count > LIMIT) && html`<p class="quiet">Only the ${LIMIT} busiest connections of each member are counted.</p>`}
       <section>
         <h2>Watches</h2>

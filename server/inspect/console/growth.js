@@ -38,7 +38,7 @@ async function load(prefix, signal, grouping = "BY_PREFIX") {
   }));
   const { since_revision: since } = writes;
   const { revision } = writes.header;
-  return { groups, total: usage.total ?? {}, more: usage.more, seconds, firstAt, lastAt, since, revision };
+  return { groups, total: usage.total ?? {}, more: usage.more, periodMs: writes.period_ms, seconds, firstAt, lastAt, since, revision };
 }
 
 /**
@@ -91,7 +91,13 @@ function Path({ prefix }) {
     </nav>`;
 }
 
-const rate = (count, seconds) => (seconds > 0 ? measured(count / seconds) : number(count));
+/** Writes per second. The period is missing if it begins with an import that has no times. */
+function rate(count, periodMs) {
+  if (!count) return "0";
+  if (!periodMs) return html`<span class="quiet">unknown</span>`;
+  const perSecond = count / Math.max(1, periodMs / 1000);
+  return perSecond < 0.01 ? "< 0.01" : measured(perSecond);
+}
 
 const PREFIX = {
   name: "Prefix",
@@ -104,14 +110,14 @@ const NAMESPACE = {
   cell: (group) => (group.name ? KIND.cell(group) : html`<span class="quiet">cluster-scoped</span>`),
 };
 
-const columns = (first, { total, seconds }) => [
+const columns = (first, { total, periodMs }) => [
   first,
   { name: "Share", cell: (group) => html`<${Bar} part=${group.total_bytes / total.total_bytes} isFull=${false} />` },
   { name: "Total", cell: (group) => size(group.total_bytes), kind: "number" },
   { name: "Current values", cell: (group) => size(group.value_bytes), kind: "number" },
   { name: "History", cell: (group) => size(group.history_bytes), kind: "number" },
   { name: "Keys", cell: (group) => number(group.keys), kind: "number" },
-  { name: "Writes/s", cell: ({ writes }) => rate(writes, seconds), kind: "number" },
+  { name: "Writes/s", cell: ({ writes }) => rate(writes, periodMs), kind: "number" },
 ];
 
 /** The space of Kubernetes' objects by kind or by namespace. Shows nothing without objects. */
@@ -137,12 +143,11 @@ function MostWritten({ prefix }) {
   const { data, error } = useLive((signal) => call("/v3/inspect/writes", request, signal), [prefix]);
   const rows = (data?.groups ?? []).filter(({ count }) => Number(count) > 1);
   if (!rows.length) return html`<${Failure} error=${error} />`;
-  const seconds = (Number(data.last_at ?? 0) - Number(data.first_at ?? 0)) / 1000;
   const written = [
     { name: "Key", cell: ({ name }) => html`<${KeyLink} bytes=${fromBase64(name)} />` },
     { name: "Share", cell: ({ count }) => html`<${Bar} part=${count / data.total.count} isFull=${false} />` },
     { name: "Writes", cell: ({ count }) => number(count), kind: "number" },
-    { name: "Writes/s", cell: ({ count }) => rate(Number(count), seconds), kind: "number" },
+    { name: "Writes/s", cell: ({ count }) => rate(Number(count), data.period_ms), kind: "number" },
   ];
   return html`
     <section>
@@ -154,7 +159,8 @@ function MostWritten({ prefix }) {
 
 export function Growth({ rest }) {
   const prefix = fromUrl(rest);
-  const status = self(useStore(cluster))?.status;
+  const state = useStore(cluster);
+  const status = state.isCurrent && self(state)?.status;
   const { data, error } = useLive((signal) => load(prefix, signal), [prefix]);
   const all = useLive(async (signal) => {
     const loaded = await load("", signal);
@@ -165,10 +171,12 @@ export function Growth({ rest }) {
     <${Heading} title=${title} note=${note} />
     <${Path} prefix=${prefix} />
     <${Failure} error=${error} />
+    ${!data && !error && html`<p class="quiet" role="status">Loading…</p>`}
     ${data && html`
       <${Table} label="Space by prefix" columns=${columns(PREFIX, data)} rows=${data.groups} id=${({ name }) => name}
         empty="No keys with this prefix." />
       ${data.more && html`<p class="quiet">Showing the ${data.groups.length} largest.</p>`}
+      ${data.periodMs && html`<p class="quiet">Writes/s is the average of the last ${duration(Math.max(1, data.periodMs / 1000))}.</p>`}
       ${KUBERNETES.startsWith(prefix) && html`
         <${Objects} grouping="BY_KIND" column=${KIND} />
         <${Objects} grouping="BY_NAMESPACE" column=${NAMESPACE} />`}

@@ -82,13 +82,14 @@ export const recoverLink = (key, revision) => `#/changes/recover/${toUrl(key)}${
 
 /**
  * Refuses an `action` of `RISKS`, and states them. Returns whether the user overrides this. `link`
- * is a `recoverLink` to offer instead.
+ * is a `recoverLink` to offer instead, and `details` say what will change.
  */
-export const confirmBypass = (action, link) => confirm(`This ${action === "revoke" ? "lease" : "key"} is managed by Kubernetes`, html`
+export const confirmBypass = (action, link, details) => confirm(`This ${action === "revoke" ? "lease" : "key"} is managed by Kubernetes`, html`
   <p>
     Use <code>kubectl</code> to change ${action === "revoke" ? "the objects attached to this lease" : "this object"}. To get an earlier version back, use <code>quoratectl recover</code>.
   </p>
   ${link && html`<p><a class="button primary" href=${link} onClick=${dismiss}>View manifest</a></p>`}
+  ${details}
   <div class="notice">
     <p>If you ${action} this ${action === "revoke" ? "lease" : "key"} here, you bypass the API server:</p>
     <ul class="risks">${RISKS[action].map((risk) => html`<li>${risk}</li>`)}</ul>

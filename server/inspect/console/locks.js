@@ -1,82 +1,97 @@
 // The page Locks: locks and elections, who holds them and who waits.
-//
-// A contender's key is the name, a slash and the id of its lease. The oldest key holds the lock.
 
 import { call } from "./api.js";
-import { fromBase64, prefixEnd, toBase64 } from "./bytes.js";
+import { fromBase64 } from "./bytes.js";
 import { duration, id, plural } from "./format.js";
-import { details, leaseIds } from "./leases.js";
-import { attempt, confirm, Failure, Heading, keyLink, mayWrite, say, Table } from "./parts.js";
+import { LeaseClient } from "./lease-parts.js";
+import { attempt, confirm, Failure, Heading, KeyLink, keyLink, mayWrite, say, Table, Time } from "./parts.js";
 import { useLive } from "./state.js";
-import { Bytes, plain } from "./text.js";
-import { html } from "./vendor/preact.js";
+import { Bytes, Excerpt, plain } from "./text.js";
+import { html, useState } from "./vendor/preact.js";
 
-/** The number of leases whose keys are searched for locks. */
-const MAX_LEASES = 500;
+const EVERY = 5;
+const PAGE = 1000;
+/** The member lists no more. */
+const MAX_LOCKS = 10_000;
 
-/** The end of a contender's key. Go formats negative ids with a sign. */
-function suffix(lease) {
-  const value = BigInt(lease);
-  return `/${value < 0n ? "-" : ""}${(value < 0n ? -value : value).toString(16)}`;
+/** Who a holder or a waiter is: its client, its value, and its lease. */
+function Contender({ contender: { key, create_revision: created, details = {}, lease, user } }) {
+  const isKnown = lease.grant || user;
+  // An election's leader can rewrite its key, and the time is that of the last write.
+  const since = details.revision === created && details.written_at;
+  return html`
+    <div class="contender">
+      ${isKnown && html`<div><${LeaseClient} lease=${lease} user=${user} /></div>`}
+      ${details.excerpt && html`<a href=${keyLink(fromBase64(key))}><${Excerpt} details=${details} /></a>`}
+      <small class="quiet">
+        <a href="#/leases/${id(lease.id)}">lease ${id(lease.id)}</a>, ${lease.ttl_s ? `${duration((lease.left_ms ?? 0) / 1000)} left` : "ended"}
+        ${since && html`, requested <${Time} ms=${since} />`}
+      </small>
+    </div>`;
 }
 
-async function load(signal) {
-  const ids = await leaseIds(signal);
-  const leases = await details(ids.slice(0, MAX_LEASES), signal);
-  const names = new Set(leases.flatMap(({ lease, keys }) =>
-    keys.filter((key) => key.endsWith(suffix(lease))).map((key) => key.slice(0, key.lastIndexOf("/") + 1))));
-  const left = new Map(leases.map((one) => [one.lease, one.left]));
-  const locks = await Promise.all([...names].map(async (name) => {
-    const range = {
-      key: toBase64(name), range_end: toBase64(prefixEnd(name)), limit: 1,
-      sort_target: "CREATE", sort_order: "ASCEND", serializable: true,
-    };
-    const { kvs = [], count } = await call("/v3/kv/range", range, signal);
-    const [holder] = kvs;
-    return holder && {
-      name: name.slice(0, -1), key: fromBase64(holder.key), created: holder.create_revision, lease: holder.lease,
-      value: fromBase64(holder.value), left: left.get(holder.lease), waiting: Number(count) - 1,
-    };
-  }));
-  return { locks: locks.filter(Boolean).sort((a, b) => (a.name < b.name ? -1 : 1)), isPartial: ids.length > MAX_LEASES };
+function Holder({ lock: { holder, blocking_key: blockingKey } }) {
+  if (holder) return html`<${Contender} contender=${holder} />`;
+  return html`
+    <div class="contender">
+      <div><b>Nobody.</b> Blocked by <${KeyLink} bytes=${fromBase64(blockingKey)} /></div>
+      <small class="quiet">A lock waits for every older key under its name. This key is not part of this lock.</small>
+    </div>`;
 }
 
-async function release({ name, key, created }, reload) {
-  const text = "The next waiter will acquire the lock immediately. Stop the current holder first: it may still be running.";
-  if (!(await confirm(`Force-release ${plain(name)}?`, text, "Release"))) return;
+function Queue({ lock: { name, waiters = [], waiter_count: count = 0 } }) {
+  if (!Number(count)) return html`<span class="quiet">none</span>`;
+  return html`
+    <ol class="queue" aria-label="Queue of ${plain(fromBase64(name))}">
+      ${waiters.map((waiter) => html`<li key=${waiter.key}><${Contender} contender=${waiter} /></li>`)}
+    </ol>
+    ${count > waiters.length && html`<p class="quiet">and ${plural(count - waiters.length, "more waiter")}</p>`}`;
+}
+
+async function release({ name, holder, waiters: [next] = [] }) {
+  const { key, create_revision: created } = holder;
+  const text = html`
+    <p>This deletes only the holder's key, <span class="key"><${Bytes} bytes=${fromBase64(key)} /></span>.</p>
+    <dl class="facts">
+      <div><dt>Holder</dt><dd><${Contender} contender=${holder} /></dd></div>
+      <div><dt>Next in the queue</dt><dd>${next ? html`<${Contender} contender=${next} />` : "nobody"}</dd></div>
+    </dl>
+    <p class="notice">Stop the holder first: it may keep running as if it still had the lock.</p>`;
+  if (!(await confirm(`Force-release ${plain(fromBase64(name))}?`, text, "Release"))) return;
   const { succeeded } = await call("/v3/kv/txn", {
-    compare: [{ key: toBase64(key), target: "CREATE", result: "EQUAL", create_revision: created }],
-    success: [{ request_delete_range: { key: toBase64(key) } }],
+    compare: [
+      { key, target: "CREATE", result: "EQUAL", create_revision: created },
+      { key, target: "LEASE", result: "EQUAL", lease: holder.lease.id },
+    ],
+    success: [{ request_delete_range: { key } }],
   });
-  if (!succeeded) throw new Error("the lock holder has changed.");
+  if (!succeeded) throw new Error("the holder has changed, so nothing was deleted.");
   say("Released.");
-  reload();
 }
 
 const columns = (reload) => [
-  { name: "Name", cell: ({ name, key }) => html`<a class="key" href=${keyLink(key)}><${Bytes} bytes=${name} /></a>` },
-  {
-    name: "Holder",
-    cell: ({ value, lease }) => (value ? html`<${Bytes} bytes=${value.slice(0, 80)} />`
-      : html`lease <span class="key">${id(lease)}</span>`),
-  },
-  {
-    name: "Lease",
-    cell: ({ lease, left }) => (left === undefined ? html`<span class="quiet">none</span>`
-      : html`<a href="#/leases/${id(lease)}">${duration(left)} left</a>`),
-  },
-  { name: "Waiting", cell: ({ waiting }) => (waiting ? plural(waiting, "client") : html`<span class="quiet">none</span>`) },
-  ...(mayWrite ? [{ name: "", cell: (lock) => html`<button onClick=${() => attempt(() => release(lock, reload))}>Release</button>` }] : []),
+  { name: "Name", cell: ({ name }) => html`<span class="key"><${Bytes} bytes=${fromBase64(name)} /></span>` },
+  { name: "Holder", kind: "wide", cell: (lock) => html`<${Holder} lock=${lock} />` },
+  { name: "Waiting", kind: "wide", cell: (lock) => html`<${Queue} lock=${lock} />` },
+  ...(mayWrite ? [{
+    name: "",
+    cell: (lock) => lock.may_release && html`<button onClick=${() => attempt(() => release(lock).finally(reload))}>Release</button>`,
+  }] : []),
 ];
 
 export function Locks() {
-  const { data, error, reload } = useLive(load, [], 5);
+  const [limit, setLimit] = useState(PAGE);
+  const { data, error, reload } = useLive((signal) => call("/v3/inspect/locks", { limit }, signal), [limit], EVERY);
+  const { locks = [], more } = data ?? {};
   const note = "Each lock is tied to a lease. If the holder stops renewing its lease, the next waiter acquires the lock.";
   return html`
     <${Heading} title="Locks and elections" note=${note} />
     <${Failure} error=${error} />
+    ${!data && !error && html`<p class="quiet" role="status">Loading…</p>`}
     ${data && html`
-      <${Table} label="Locks and elections" columns=${columns(reload)} rows=${data.locks} id=${({ name }) => name}
+      <${Table} label="Locks and elections" columns=${columns(reload)} rows=${locks} id=${({ name }) => name}
         empty="No active locks or elections." />
-      ${data.isPartial && html`<p class="quiet">Only the first ${MAX_LEASES} leases were searched.</p>`}`}`;
+      ${more && html`
+        <p class="quiet">Showing the first ${plural(locks.length, "lock")}.</p>
+        ${limit < MAX_LOCKS && html`<button onClick=${() => setLimit(MAX_LOCKS)}>Show more locks</button>`}`}`}`;
 }

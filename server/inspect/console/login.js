@@ -1,8 +1,9 @@
 // The forms in which a user signs in.
 
-import { logIn, logOut } from "./api.js";
+import { logIn } from "./api.js";
 import { Mark } from "./mark.js";
 import { Dialog, Form } from "./parts.js";
+import { signOut, SignOutNotice } from "./sign-out.js";
 import { html } from "./vendor/preact.js";
 
 /** @param {{ name: string, password: string }} fields */
@@ -23,6 +24,7 @@ export const Login = () => html`
   <main class="login">
     <${Mark} />
     <h1>Sign in</h1>
+    <${SignOutNotice} />
     <p>Sign in with a cluster account.</p>
     <${LoginForm} />
   </main>`;
@@ -34,7 +36,7 @@ export const Login = () => html`
  */
 export const LoginAgain = ({ user }) => html`
   <${Dialog} title=${user ? "Session expired" : "Sign in"}>
-    <p>Sign in to continue where you left off.${user && html` <button onClick=${logOut}>Sign out</button>`}</p>
+    <p>Sign in to continue where you left off.${user && html` <button onClick=${signOut}>Sign out</button>`}</p>
     <${LoginForm} user=${user} />
   <//>`;
 

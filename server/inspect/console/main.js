@@ -1,6 +1,6 @@
 // The frame around all pages: navigation, the state of the cluster, logging in.
 
-import { access, logOut, session, skipNeedlessLogin } from "./api.js";
+import { access, session, skipNeedlessLogin } from "./api.js";
 import { Backup } from "./backup.js";
 import { Changes } from "./changes.js";
 import { Clients } from "./clients.js";
@@ -18,7 +18,8 @@ import { Member } from "./member.js";
 import { Overview } from "./overview.js";
 import { mayLeave, mayWrite, Messages } from "./parts.js";
 import { Reboot, ROOT as REBOOT_LOCK } from "./reboot.js";
-import { hasKeys, needsLeases, needsPrefix, needsRoot, useOffered } from "./rights.js";
+import { hasKeys, needsPrefix, needsRoot, useOffered } from "./rights.js";
+import { signOut } from "./sign-out.js";
 import { useLive, useStore } from "./state.js";
 import { chooseTheme, THEMES, useTheme } from "./theme.js";
 import { Users } from "./users.js";
@@ -32,8 +33,8 @@ const PAGES = [
   ["changes", "Changes", Changes],
   ["growth", "Growth", Growth, needsPrefix("")],
   ["clients", "Clients", Clients, needsRoot],
-  ["leases", "Leases", Leases, needsLeases],
-  ["locks", "Locks", Locks, needsLeases],
+  ["leases", "Leases", Leases],
+  ["locks", "Locks", Locks],
   ["reboot", "Reboot lock", Reboot, needsPrefix(REBOOT_LOCK), hasKeys(REBOOT_LOCK)],
   ["users", "Users", Users, needsRoot],
   ["backup", "Backup", Backup, needsRoot],
@@ -117,7 +118,7 @@ function Sidebar({ path }) {
         </nav>
         <div class="settings">
           ${!mayWrite && html`<div><b>Read-only.</b> To allow changes, start this member with --console=write.</div>`}
-          ${user && html`<p>${user} <button onClick=${async () => (await mayLeave()) && logOut()}>Sign out</button></p>`}
+          ${user && html`<p>${user} <button onClick=${async () => (await mayLeave()) && signOut()}>Sign out</button></p>`}
           <label>Theme
             <select value=${theme} onChange=${(event) => chooseTheme(event.target.value)}>
               ${THEMES.map((name) => html`<option value=${name}>${name}</option>`)}

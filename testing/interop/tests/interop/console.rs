@@ -52,6 +52,11 @@ fn an_operator_undoes_imports_and_searches() -> Result<()> {
 }
 
 #[test]
+fn an_operator_finds_clients_releases_locks_and_signs_out() -> Result<()> {
+    run_pages("locks", &three(&server(), &["--console=write", "--bcrypt-cost=4"]))
+}
+
+#[test]
 fn no_page_misleads_in_any_state_of_the_cluster_or_the_login() -> Result<()> {
     let mut members = three(&server(), &["--console=write", "--bcrypt-cost=4"]);
     members[2].stop();
