@@ -140,7 +140,7 @@ export const Alert = ({ text }) => html`<p class="failure" role="alert"><${Prose
 export function Failure({ error }) {
   const isLost = useStore(cluster).error?.isOffline;
   if (!error || (error.isOffline && isLost)) return null;
-  if (error.reason === "PERMISSION_DENIED") return html`<${Alert} text="${error.message}: your roles don't allow you to see this." />`;
+  if (error.isDenied) return html`<${Alert} text="Your account may not see this: ${error.message}." />`;
   return html`<${Alert} text=${error.lacksQuorum ? `Cannot load this without a quorum: ${error.message}.` : error.message} />`;
 }
 
