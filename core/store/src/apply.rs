@@ -65,6 +65,7 @@ impl Store {
         let mut batch = self.begin(command.wall, command.time, position);
         batch.is_converted = command.format == CONVERTED_FORMAT;
         self.authors.note(batch.revision, &command.requester);
+        self.undo_marks.note_command(batch.revision);
         // Permissions may have changed since the command was proposed.
         let mut permission = self.permit(&command.requester, &command.operation);
         if permission.is_ok() && command.format >= GUEST_FORMAT {

@@ -32,6 +32,7 @@ pub(crate) mod row {
     // 14 to 16 are retired (020).
     // 17 is retired, and never reused.
     pub(crate) const ANCESTRY: u8 = 18;
+    pub(crate) const UNDO_MARK: u8 = 19;
 }
 
 /// Why bytes cannot be decoded.

@@ -15,7 +15,7 @@ mod writes;
 
 pub use crate::format::{
     CONVERTED_FORMAT, FIRST_FORMAT, FORMAT, GUEST_FORMAT, LOGOUT_FORMAT, RENEWAL_FORMAT,
-    TOKEN_HASH_FORMAT,
+    TOKEN_HASH_FORMAT, UNDO_ID_FORMAT,
 };
 pub use crate::request_id::RequestId;
 pub use blob::Blob;
@@ -172,8 +172,10 @@ pub struct Txn {
 pub struct UndoMark {
     /// The state that the keys get.
     pub target: UndoTarget,
-    /// The revision of the preview. With `target`, it identifies the txns of one undo.
+    /// The revision of the preview. All txns of an operation have the same one.
     pub shown: Revision,
+    /// Distinguishes the operations that have the same `shown`. 0 before [`UNDO_ID_FORMAT`].
+    pub operation_id: u32,
     /// The txn writes one key on behalf of v2: see [`V2Event::by_v2`](crate::V2Event::by_v2).
     pub is_for_v2: bool,
 }

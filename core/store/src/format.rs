@@ -34,3 +34,6 @@ pub const TOKEN_HASH_FORMAT: u8 = 7;
 
 /// From this format on, the log can end a single login.
 pub const LOGOUT_FORMAT: u8 = 8;
+
+/// From this format on, an undo mark may have an operation ID, and the state then keeps the mark.
+pub const UNDO_ID_FORMAT: u8 = 8;

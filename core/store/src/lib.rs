@@ -184,6 +184,7 @@ mod since;
 mod state;
 mod store;
 mod timeline;
+mod undo_marks;
 mod value;
 mod version;
 mod walk;

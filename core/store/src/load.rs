@@ -11,7 +11,7 @@ use quorate_planted::planted;
 use crate::chain::{Chain, Versioned};
 use crate::codec::row::{
     ALARM, ANCESTRY, AUTH, CLOCK_TIMES, DIR, HEAD, KEY, LEASE, MEMBER, MIRROR, REMOVED, ROLE, SIZE,
-    USER,
+    UNDO_MARK, USER,
 };
 use crate::codec::{DecodeError, Read, Wire as _};
 use crate::digest;
@@ -149,6 +149,7 @@ impl Loader {
             }
             MIRROR => self.store.mirror = Some(Mirror::decode(&mut read)?),
             AUTH | ROLE | USER => self.store.auth.take_row(kind, &mut read)?,
+            UNDO_MARK => self.store.undo_marks.take_row(&mut read, self.store.revision)?,
             CLOCK_TIMES => return self.clock_times(read),
             KEY => {
                 // A key may have several rows. It is added to the store when the next key begins.

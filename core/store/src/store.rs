@@ -28,6 +28,7 @@ use crate::map::{KeyMap, Slot};
 use crate::mirror::Mirror;
 use crate::obsolete::Obsolete;
 use crate::quota::{dir_bytes, key_memory_bytes, node_memory_bytes};
+use crate::undo_marks::UndoMarks;
 use crate::value::UnsyncedValue;
 use crate::{
     Alarm, AlarmBy, AlarmKind, Change, ClusterTime, Deadline, DirVersion, ExpiresBy, Expiry,
@@ -59,6 +60,7 @@ pub struct Store {
     pub(crate) dirs: KeyMap<Chain<DirVersion>>,
     pub(crate) history: History,
     pub(crate) authors: Authors,
+    pub(crate) undo_marks: UndoMarks,
     pub(crate) revision: Revision,
     /// Revision of the last compaction; -1 if there was none.
     pub(crate) compacted: i64,
@@ -111,6 +113,7 @@ impl Default for Store {
             dirs: KeyMap::default(),
             history: History::default(),
             authors: Authors::default(),
+            undo_marks: UndoMarks::default(),
             revision: Revision::FIRST,
             compacted: -1,
             purged: Revision::ZERO,
@@ -351,15 +354,12 @@ impl Store {
 
     /// The undo that has written a revision; `None` if none has, or if that is not known.
     pub fn undo_mark(&self, revision: Revision) -> Option<UndoMark> {
-        self.authors.undo_mark(revision)
+        self.undo_marks.get(revision)
     }
 
-    /// Whether [`Self::undo_mark`] knows all undos after a revision.
-    pub fn knows_undos_after(&self, revision: Revision) -> bool {
-        if revision >= self.revision {
-            return true;
-        }
-        self.authors.first_complete().is_some_and(|first| revision.next() >= first)
+    /// Whether [`Self::undo_mark`] would also know a mark that has no operation ID.
+    pub fn has_applied(&self, revision: Revision) -> bool {
+        self.undo_marks.has_applied(revision)
     }
 
     /// The revision of the last change up to `revision`.
@@ -477,7 +477,7 @@ impl Store {
             let last = self.history.last().map(|last| last.revision);
             assert!(last <= Some(self.revision), "STORE-2: {last:?} is newer");
             if let Some(mark) = batch.undo {
-                self.authors.note_undo(batch.revision, mark);
+                self.undo_marks.add(batch.revision, mark);
             }
         }
     }
@@ -684,6 +684,7 @@ impl Store {
         // From now on, reads that began before the compaction cannot continue.
         if core::mem::replace(&mut self.unpurged, oldest) != oldest {
             self.purged_changes = 0;
+            self.undo_marks.purge(oldest);
         }
         let mut history_start = oldest;
         if planted!(CompactsWatched) {

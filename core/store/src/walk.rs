@@ -68,6 +68,8 @@ impl Head {
 #[derive(Clone, Debug)]
 enum Stage {
     Head,
+    /// Undo marks of the revisions after this one.
+    UndoMarks(Revision),
     /// Wall-clock times of the revisions after this one.
     ClockTimes(Revision),
     /// The versions after this one of this key.
@@ -141,7 +143,14 @@ impl Store {
                 // Leases, members and users have no versions, so they come from the copy in the
                 // cursor.
                 head.rows(out);
-                Stage::ClockTimes(Revision::ZERO)
+                Stage::UndoMarks(Revision::ZERO)
+            }
+            Stage::UndoMarks(after) => {
+                let first = after.next().max(Revision::oldest_after(head.compacted));
+                match self.undo_marks.rows(first..=head.revision, max, out) {
+                    Some(last) => Stage::UndoMarks(last),
+                    None => self.walk_stage(head, Stage::ClockTimes(Revision::ZERO), max, out),
+                }
             }
             Stage::ClockTimes(after) => match self.clock_times(after, head.revision, max, out) {
                 Some(last) => Stage::ClockTimes(last),
@@ -262,7 +271,7 @@ impl Cursor {
     /// A walk of the rows after those of `head`, whose revision may be any that is not
     /// compacted.
     pub fn of_versions(head: &Head) -> Self {
-        Self::new(head.clone(), Stage::ClockTimes(Revision::ZERO))
+        Self::new(head.clone(), Stage::UndoMarks(Revision::ZERO))
     }
 
     /// A walk of only the wall-clock times up to this revision.

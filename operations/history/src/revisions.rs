@@ -59,7 +59,7 @@ impl Revisions {
             request: request.clone(),
             filter: Filter::new(request.filter.as_ref()),
             cursor: Cursor::At(limits.fold(Revision::MAX_LOADED, Revision::min)),
-            rows: Rows::default(),
+            rows: Rows::of(request),
             hidden: HiddenWrites::default(),
             gaps: Vec::new(),
             compacted_version: None,
@@ -278,10 +278,10 @@ impl Revisions {
 
     /// Decodes the first key of a row. Returns `None` if the request leaves the row out.
     fn describe(&mut self, mut row: RevisionSummary) -> Option<RevisionSummary> {
-        let KeyChange { before, after, .. } = &row.keys[0];
+        let KeyChange { key, before, after } = &row.keys[0];
         let before = before.as_ref().map(|version| &version.value[..]);
         let after = after.as_ref().map(|version| &version.value[..]);
-        let (write, is_object) = summarize_write(before, after);
+        let (write, is_object) = summarize_write(key, before, after);
         let is_in_root = row.key.starts_with(self.filter.root.as_bytes());
         if is_object && is_in_root && self.request.without_objects {
             self.hidden.objects += key_count(&row);

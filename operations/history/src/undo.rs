@@ -18,7 +18,7 @@ use quorate_proto::inspect::{KeyDifference, Version};
 use quorate_proto::shell::quote;
 use quorate_store::command::{Blob, Compare, DeleteRange, Op, Operand, Put, Relation};
 use quorate_store::tree::View;
-use quorate_store::{Key, KeyKind, KeyRange, KeyVersion, Revision, Store, ValueError};
+use quorate_store::{Change, Key, KeyKind, KeyRange, KeyVersion, Revision, Store, ValueError};
 
 use crate::fold::common_prefix;
 use crate::scan::{MIN_KEY_BYTES, STEP_BYTES};
@@ -33,15 +33,39 @@ const PREFIX_WARNING: &str = "  # includes objects that were deleted later: chec
 
 /// What an undo compares.
 #[derive(Clone, Copy, Debug)]
-pub struct UndoRules {
+pub struct UndoRules<'a> {
     /// Changes after this revision are conflicts.
     pub conflicts_after: Option<Revision>,
-    /// Except those of the undo that was previewed at this revision.
-    pub reverted: Option<Revision>,
+    /// Except these, the steps of the operation that is reverted. Sorted.
+    pub reverted: &'a [Revision],
     /// The revision of the current state.
     pub now: Revision,
     /// Why a key that may be a lock is left out (UNDO-4); `None` if it is not.
     pub leased_reason: Option<&'static str>,
+}
+
+/// Reads the writes of consecutive revisions from the states of a backup.
+pub trait WriteCollector {
+    /// The last revision that was read.
+    fn end(&self) -> Revision;
+
+    /// Passes revisions without writes, such as those that a restore has skipped.
+    fn skip_to(&mut self, revision: Revision);
+
+    /// Takes the next change.
+    fn note(&mut self, store: &Store, change: Change<'_>);
+
+    /// Reads the next revisions up to `last` from a state of the backup, unless it lacks the first.
+    fn add(&mut self, source: Source<'_>, last: Revision) {
+        if source.oldest > self.end() {
+            return;
+        }
+        let changes = source.store.changes(self.end().next());
+        for change in changes.take_while(|change| change.revision <= last) {
+            self.note(source.store, change);
+        }
+        self.skip_to(source.store.revision().min(last));
+    }
 }
 
 /// The writes of some keys in revisions that the store has compacted, from the backup (UNDO-10).
@@ -99,7 +123,7 @@ pub struct UndoneObjects {
     prefix: Bytes,
 }
 
-impl UndoRules {
+impl UndoRules<'_> {
     /// The revision of a key's last change, if that is a conflict. For an unknown change, that of
     /// the compaction.
     fn conflict(self, store: &Store, last_change: LastChange) -> Option<Revision> {
@@ -108,8 +132,7 @@ impl UndoRules {
             LastChange::Earlier => None,
             LastChange::Unknown => Some(store.oldest()),
             LastChange::At(revision) => {
-                let undo = store.undo_mark(revision);
-                let is_reverted = undo.is_some_and(|mark| Some(mark.shown) == self.reverted);
+                let is_reverted = self.reverted.binary_search(&revision).is_ok();
                 (revision > conflicts_after && !is_reverted).then_some(revision)
             }
         }
@@ -122,32 +145,6 @@ impl<'a> CompactedWrites<'a> {
         Self { keys, end: after, last_changes: BTreeMap::new() }
     }
 
-    /// The last revision that was read.
-    pub fn end(&self) -> Revision {
-        self.end
-    }
-
-    /// Reads the next revisions up to `last` from a state of the backup, unless it lacks the first.
-    pub fn add(&mut self, source: Source<'_>, last: Revision) {
-        if source.oldest > self.end {
-            return;
-        }
-        let changes = source.store.changes(self.end.next());
-        for change in changes.take_while(|change| change.revision <= last) {
-            if change.kind == KeyKind::Key
-                && let Ok(position) = self.keys.binary_search(change.key)
-            {
-                self.last_changes.insert(position, change.revision);
-            }
-        }
-        self.skip_to(source.store.revision().min(last));
-    }
-
-    /// Passes revisions without writes, such as those that a restore has skipped.
-    pub fn skip_to(&mut self, revision: Revision) {
-        self.end = self.end.max(revision);
-    }
-
     /// The last change of a key of which `store` has no version.
     fn last_change(&self, store: &Store, key: &Key) -> LastChange {
         let position = self.keys.binary_search(key).ok();
@@ -155,6 +152,24 @@ impl<'a> CompactedWrites<'a> {
             return LastChange::At(*revision);
         }
         if self.end >= store.oldest_unpurged() { LastChange::Earlier } else { LastChange::Unknown }
+    }
+}
+
+impl WriteCollector for CompactedWrites<'_> {
+    fn end(&self) -> Revision {
+        self.end
+    }
+
+    fn skip_to(&mut self, revision: Revision) {
+        self.end = self.end.max(revision);
+    }
+
+    fn note(&mut self, _: &Store, change: Change<'_>) {
+        if change.kind == KeyKind::Key
+            && let Ok(position) = self.keys.binary_search(change.key)
+        {
+            self.last_changes.insert(position, change.revision);
+        }
     }
 }
 
@@ -228,7 +243,7 @@ impl Difference {
     /// [`ValueError`].
     pub fn read(
         source: Source<'_>,
-        rules: UndoRules,
+        rules: UndoRules<'_>,
         compacted: &CompactedWrites<'_>,
         targets: &[TargetKey],
     ) -> Result<Vec<Option<Self>>, ValueError> {
@@ -242,7 +257,7 @@ impl Difference {
 
     fn of(
         store: &Store,
-        rules: UndoRules,
+        rules: UndoRules<'_>,
         compacted: &CompactedWrites<'_>,
         target: &TargetKey,
         now: Option<Version>,

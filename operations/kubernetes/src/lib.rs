@@ -2,6 +2,7 @@
 //!
 //! The first bytes of a value select the format, never its key: one resource can hold protobuf,
 //! JSON and CBOR. [`decode`] turns each into the JSON that the API returns for the stored version.
+//! [`decode_at`] also decides whether a key holds an object at all.
 //!
 //! ```
 //! use quorate_kubernetes::{View, decode};
@@ -34,6 +35,7 @@ mod object;
 mod protobuf;
 mod resource;
 mod schema;
+mod stored;
 mod summary;
 mod wire;
 mod yaml;
@@ -49,4 +51,5 @@ pub use labels::{InvalidSelector, LabelSelector};
 pub use manifest::{Manifest, Omission};
 pub use object::{Object, View, decode, is_object};
 pub use resource::Resource;
+pub use stored::{decode_at, is_object_at};
 pub use summary::Summary;

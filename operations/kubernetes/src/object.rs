@@ -6,11 +6,11 @@ use crate::difference::{self, Change};
 use crate::error::{Depth, Error, MAX_VALUE_BYTES};
 use crate::{cbor, protobuf, yaml};
 
-const PROTOBUF: &[u8] = b"k8s\0";
+pub(crate) const PROTOBUF: &[u8] = b"k8s\0";
 /// RFC 8949's tag for self-described CBOR.
 const CBOR: &[u8] = b"\xd9\xd9\xf7";
 /// `PROVIDER:VERSION:KEY:` follows.
-const ENCRYPTED: &[u8] = b"k8s:enc:";
+pub(crate) const ENCRYPTED: &[u8] = b"k8s:enc:";
 /// The API server's JSON begins with one of these, unless a custom resource has an earlier key.
 const JSON: [&[u8]; 2] = [br#"{"apiVersion":""#, br#"{"kind":""#];
 /// How much of a value is searched for its format or its encryption key, in bytes.
@@ -35,7 +35,8 @@ pub struct Object {
     pub(crate) is_protobuf: bool,
 }
 
-/// Decodes a stored value. Returns `None` if it is not from Kubernetes.
+/// Decodes a value that is expected to be an object; `None` if it has another form. For the value
+/// of any key, use [`crate::decode_at`].
 ///
 /// # Errors
 /// If the value is encrypted, damaged or beyond a limit.

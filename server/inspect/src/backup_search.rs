@@ -23,7 +23,7 @@ use quorate_backup::{
     position_of_revision,
 };
 use quorate_backup_io::{Location, ReserveMemory, ScratchDisk};
-use quorate_history::{Archive, ArchivedState, CompactedWrites, Moment, Visitor, backup_flags};
+use quorate_history::{Archive, ArchivedState, Moment, Visitor, WriteCollector, backup_flags};
 use quorate_net::{memory, redact};
 use quorate_node::MemoryBudget;
 use quorate_node::disk::{Disk as _, FsDisk};
@@ -320,7 +320,7 @@ impl BackupReader {
     /// first gap. The goal moves if the member compacts meanwhile.
     pub(crate) fn collect(
         &mut self,
-        writes: &mut CompactedWrites<'_>,
+        writes: &mut impl WriteCollector,
         goal: &dyn Fn() -> Revision,
     ) -> Result<(), BackupError> {
         self.selected = position_of_revision(&self.ancestors, writes.end().get());

@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use quorate_api::grpc::framed;
-use quorate_kubernetes::{Change, Error, Object, View, decode};
+use quorate_kubernetes::{Change, Error, Object, View, decode, decode_at};
 use quorate_proto::inspect::{DecodeRequest, DecodeResponse, FieldDifference};
 use tonic::Status;
 
@@ -23,8 +23,8 @@ impl InspectApi<'_> {
 
 fn respond(request: &DecodeRequest) -> DecodeResponse {
     let view = View { secrets: request.show_secrets, managed_fields: request.show_managed_fields };
-    let object = decode(&request.value);
-    let previous = decode(&request.previous);
+    let object = decode_value(request, &request.value);
+    let previous = decode_value(request, &request.previous);
     let mut objects = object.iter().chain(&previous).flatten();
     let mut response = DecodeResponse {
         is_object: object.is_some(),
@@ -51,6 +51,10 @@ fn respond(request: &DecodeRequest) -> DecodeResponse {
         response.error = error.to_string();
     }
     response
+}
+
+fn decode_value(request: &DecodeRequest, value: &[u8]) -> Option<Result<Object, Error>> {
+    if request.key.is_empty() { decode(value) } else { decode_at(&request.key, value) }
 }
 
 /// Returns the changes that fit into a response, and whether others are left out.

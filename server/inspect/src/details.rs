@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use quorate_api::grpc::status;
 use quorate_history::time_of;
-use quorate_kubernetes::is_object;
+use quorate_kubernetes::is_object_at;
 use quorate_node::Pace;
 use quorate_proto::inspect::KeyDetails;
 use quorate_store::{Refusal, Requester, Store, ValueError, Values, prefetch};
@@ -62,7 +62,7 @@ impl InspectApi<'_> {
                 }
                 // The permissions may have changed since the key was listed.
                 if !rights.may_read_key(key) {
-                    step.push(KeyDetails::default());
+                    step.push((key.clone(), KeyDetails::default()));
                     continue;
                 }
                 let details = copy(store, values, key).inspect_err(|_| {
@@ -70,12 +70,13 @@ impl InspectApi<'_> {
                     prefetch(rest.filter_map(|key| store.live_version(key)), values);
                 })?;
                 bytes += details.excerpt.len();
-                step.push(details);
+                step.push((key.clone(), details));
             }
             Ok(step)
         };
         let step = self.api.node.reader().read_in_turn(read).await.map_err(status::read)?;
-        self.run_decoder(move || step.into_iter().map(|key| shorten(key, &text)).collect()).await
+        let inspected = step.into_iter().map(move |(key, details)| shorten(&key, details, &text));
+        self.run_decoder(move || inspected.collect()).await
     }
 }
 
@@ -101,9 +102,9 @@ fn copy(store: &Store, values: &dyn Values, key: &[u8]) -> Result<KeyDetails, Va
 }
 
 /// Reduces the result of [`copy`] to the part around `text`, or else to its beginning.
-fn shorten(mut details: KeyDetails, text: &str) -> Inspected {
+fn shorten(key: &[u8], mut details: KeyDetails, text: &str) -> Inspected {
     let value = std::mem::take(&mut details.excerpt);
-    if is_object(&value) {
+    if is_object_at(key, &value) {
         return Inspected { details: KeyDetails { is_object: true, ..details }, is_match: false };
     }
     let found = if text.is_empty() { None } else { find(&value, text) };

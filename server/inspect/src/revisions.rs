@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_api::grpc::{framed, status};
 use quorate_backup::BackupError;
-use quorate_history::{Moment, Revisions, Source};
+use quorate_history::{Moment, PageJoiner, Revisions, Source};
 use quorate_proto::inspect::{BackupSearch, RevisionsRequest, RevisionsResponse};
 use quorate_store::{KeyRange, Refusal, Requester, Revision, Store, Values};
 use tonic::Status;
@@ -18,6 +18,8 @@ impl InspectApi<'_> {
         requester: &Requester,
         request: RevisionsRequest,
     ) -> Result<Bytes, Status> {
+        let joiner = PageJoiner::new(&request)
+            .map_err(|_| Status::invalid_argument("`fold_state` is not that of a response"))?;
         let is_stale = !self.try_linearize().await?;
         if request.is_single_key {
             let key = KeyRange::from_wire(request.prefix.clone(), Bytes::new());
@@ -28,7 +30,7 @@ impl InspectApi<'_> {
         let start = revisions.next_revision();
         let mut revisions = self.revisions_in_store(requester, revisions).await?;
         let needs_backup = request.with_backup && revisions.needs_older_source();
-        let page = match if needs_backup { self.backup.clone() } else { None } {
+        let mut page = match if needs_backup { self.backup.clone() } else { None } {
             None => revisions.finish(),
             // The client need not wait for the backup to see these.
             Some(_) if revisions.next_revision() < start => {
@@ -46,6 +48,7 @@ impl InspectApi<'_> {
                 })
             }
         };
+        joiner.join(&mut page);
         let header = self.api.latest_header();
         let untimed_revision = untimed_revision.max(page.untimed_revision);
         Ok(framed(&RevisionsResponse { header, is_stale, untimed_revision, ..page }))

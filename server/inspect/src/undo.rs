@@ -19,6 +19,7 @@
 mod cache;
 mod plan;
 mod planner;
+mod revert;
 mod scope;
 mod snapshot;
 mod step;
@@ -36,7 +37,7 @@ use quorate_proto::etcdserverpb::ResponseHeader;
 use quorate_proto::inspect::{BulkWriteRequest, UndoRequest, UndoResponse};
 use quorate_proto::list::limit;
 use quorate_proto::size::size;
-use quorate_store::command::Op;
+use quorate_store::command::{Op, UNDO_ID_FORMAT};
 use quorate_store::{Operation, Reply, Requester, TxnReply};
 use tonic::{Code, Status};
 
@@ -84,10 +85,11 @@ impl InspectApi<'_> {
 
     async fn preview_or_write(
         &self,
-        scope: Scope,
+        mut scope: Scope,
         options: &UndoRequest,
     ) -> Result<UndoResponse, Status> {
         self.api.linearize().await?;
+        scope.has_operation_id = self.api.node.reader().format().await >= UNDO_ID_FORMAT;
         // Without a range, the keys are not known yet. The planner checks each one.
         if let Some(range) = scope.target.range() {
             self.api.permit_read(&scope.requester, range).await?;

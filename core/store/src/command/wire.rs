@@ -17,7 +17,7 @@ use super::{
     Blob, Command, Compare, DeleteRange, Op, Operand, Operation, Put, Range, Relation, RequestId,
     RequestLimits, Sort, SortTarget, Txn, UndoMark, UndoTarget,
 };
-use crate::format::{FIRST_FORMAT, FORMAT, LOGOUT_FORMAT, TOKEN_HASH_FORMAT};
+use crate::format::{FIRST_FORMAT, FORMAT, LOGOUT_FORMAT, TOKEN_HASH_FORMAT, UNDO_ID_FORMAT};
 
 /// The format of [`MemberChange::Branch`], and of operations that omit the compared key.
 const BRANCH_FORMAT: u8 = 6;
@@ -305,6 +305,7 @@ impl Operation {
                 ..
             } => JOIN_FORMAT,
             Self::Member { change: MemberChange::Branch { .. }, .. } => BRANCH_FORMAT,
+            Self::Txn(txn) if txn.undo.is_some_and(|mark| mark.operation_id != 0) => UNDO_ID_FORMAT,
             Self::Txn(txn) if txn.omits_keys() => BRANCH_FORMAT,
             _ => 1,
         }
@@ -356,7 +357,32 @@ wire! {
     } else "operation"
 }
 
-wire! { struct UndoMark { target, shown, is_for_v2 } }
+/// Must be the last field of a command or a row, because an operation ID of 0 is omitted.
+impl Wire for UndoMark {
+    fn encode(&self, out: &mut Vec<u8>) {
+        self.target.encode(out);
+        self.shown.encode(out);
+        self.is_for_v2.encode(out);
+        if self.operation_id != 0 {
+            out.u32(self.operation_id);
+        }
+    }
+
+    fn decode(read: &mut Read) -> Result<Self, DecodeError> {
+        let target = UndoTarget::decode(read)?;
+        let shown = read.revision()?;
+        let is_for_v2 = read.bool()?;
+        if read.is_empty() {
+            return Ok(Self { target, shown, operation_id: 0, is_for_v2 });
+        }
+        let operation_id = read.u32()?;
+        if operation_id == 0 {
+            return Err(DecodeError::Bad("operation ID"));
+        }
+        Ok(Self { target, shown, operation_id, is_for_v2 })
+    }
+}
+
 wire! {
     enum UndoTarget {
         1 => Before(revision),

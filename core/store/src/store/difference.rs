@@ -49,6 +49,7 @@ impl Store {
             // Revisions and past versions.
             history: _,
             authors: _,
+            undo_marks: _,
             revision: _,
             compacted: _,
             purged: _,

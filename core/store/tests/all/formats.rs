@@ -535,7 +535,7 @@ fn tree_bodies() -> Vec<(&'static str, Operation)> {
 }
 
 fn undo(target: UndoTarget, is_for_v2: bool) -> Operation {
-    let mark = UndoMark { target, shown: Revision::new(9), is_for_v2 };
+    let mark = UndoMark { target, shown: Revision::new(9), operation_id: 0, is_for_v2 };
     Operation::Txn(Box::new(Txn { undo: Some(mark), ..Txn::default() }))
 }
 

@@ -10,3 +10,4 @@ mod model;
 mod reads;
 mod scripts;
 mod support;
+mod undo_marks;

@@ -67,6 +67,7 @@ const FIXED_BY_FORMAT: &[(u32, &str)] = &[
     (7, "a full quota ends v2 locks"),
     (7, "`auth enable` cannot end guest access"),
     (8, "signing out of the console ends the login on only one member"),
+    (8, "an undo or a bulk write in steps cannot be reverted after a restart"),
 ];
 
 /// The cluster writes an older data format than a member could.

@@ -206,7 +206,15 @@ impl<'a> Step<'a> {
         let Change { key, revision, .. } = change;
         let store = self.source.store;
         let is_selected = key.starts_with(&self.request.prefix) && self.filter.matches(key);
-        if change.kind != KeyKind::Key || !is_selected || !self.rights.may_read_key(key) {
+        if change.kind != KeyKind::Key {
+            return;
+        }
+        // Regardless of the selection, which would otherwise reveal the name (REVISIONS-2).
+        if !self.rights.may_read_key(key) {
+            row.summary.has_hidden_keys = true;
+            return;
+        }
+        if !is_selected {
             return;
         }
         let after = store.version_at(key, revision);
@@ -303,7 +311,11 @@ fn count_routine(
 }
 
 fn origin(mark: UndoMark) -> UndoOrigin {
-    let origin = UndoOrigin { shown_revision: mark.shown.to_wire(), ..UndoOrigin::default() };
+    let origin = UndoOrigin {
+        shown_revision: mark.shown.to_wire(),
+        operation_id: mark.operation_id,
+        ..UndoOrigin::default()
+    };
     match mark.target {
         UndoTarget::Before(revision) => UndoOrigin { revision: revision.to_wire(), ..origin },
         UndoTarget::At(revision) => UndoOrigin { to_revision: revision.to_wire(), ..origin },

@@ -1,5 +1,6 @@
 //! Changes and recoveries, read from a store in memory.
 
+mod joining;
 mod periods;
 mod revisions;
 mod scan;

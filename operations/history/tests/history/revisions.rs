@@ -74,10 +74,11 @@ fn any_value_gets_a_summary_and_a_secret_is_never_quoted() {
     let long = |middle| format!("{0}{middle}{0}", "é".repeat(10_000));
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "data": {"a": "hunter2"}});
     let values = ["1", "{\"a\":\x1b}", &long("è"), &long("ê"), &long("ê"), &secret.to_string()];
-    values.iter().for_each(|value| _ = cluster.put("k", value));
-    cluster.put("k", "text");
-    cluster.put("k", "k8s:enc:kms:v2:vault:");
-    cluster.delete("k");
+    let key = "/registry/secrets/a/b";
+    values.iter().for_each(|value| _ = cluster.put(key, value));
+    cluster.put(key, "text");
+    cluster.put(key, "k8s:enc:kms:v2:vault:");
+    cluster.delete(key);
     let summaries = rows(&cluster, RevisionsRequest::default()).into_iter().rev();
     let summaries: Vec<_> = summaries.map(|row| row.summary).collect();
     assert_eq!(summaries[..2], ["created '1'", r#"'1' → '{"a":\u{1b}}'"#]);
@@ -163,7 +164,8 @@ fn each_write_is_in_one_row_or_one_count_whatever_the_length_of_a_page() {
 fn the_steps_of_an_undo_are_one_row() {
     let mut cluster = Cluster::default();
     let undo = |cluster: &mut Cluster, target, shown, keys: &[&str]| {
-        let mark = UndoMark { target, shown: Revision::new(shown), is_for_v2: false };
+        let mark =
+            UndoMark { target, shown: Revision::new(shown), operation_id: 0, is_for_v2: false };
         let success = keys.iter().map(|key| Op::Put(put(key, "old"))).collect();
         cluster.apply(Operation::Txn(Box::new(Txn { success, undo: Some(mark), ..Txn::default() })))
     };

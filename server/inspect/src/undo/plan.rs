@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use quorate_history::{Difference, UndoneObjects};
-use quorate_kubernetes::is_object;
+use quorate_kubernetes::is_object_at;
 use quorate_proto::inspect::{KeyDifference, UndoRequest, UndoResponse, Version};
 use quorate_store::codec::{Read, Wire as _};
 use quorate_store::command::Blob;
@@ -308,6 +308,7 @@ impl PlanWriter {
     ) -> Result<(Arc<Plan>, Vec<KeyDifference>), Status> {
         self.end_step()?;
         let summary = &mut self.plan.summary;
+        summary.operation_id = self.plan.scope.mark().operation_id;
         summary.v2_keys = self.total_size.v2_keys as i64;
         summary.recover_command = self.objects.recover_command(revision);
         self.plan.fits_one_revision = summary.restored + summary.deleted <= 1
@@ -321,7 +322,7 @@ impl PlanWriter {
 
     /// Counts a Kubernetes object, or leaves it out of a bulk write.
     fn note_object(&mut self, details: &mut KeyDifference) {
-        let has_object = |version: &Version| is_object(&version.value);
+        let has_object = |version: &Version| is_object_at(&details.key, &version.value);
         let was_object = details.before.as_ref().is_some_and(has_object);
         if !was_object && !details.now.as_ref().is_some_and(has_object) {
             return;

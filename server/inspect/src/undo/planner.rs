@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_backup::{BackupError, RecoveryTarget};
-use quorate_history::{CompactedWrites, Difference, Moment, TargetKey};
+use quorate_history::{CompactedWrites, Difference, Moment, RevertedWrites, TargetKey, UndoRules};
 use quorate_kubernetes::with_memory;
 use quorate_net::memory;
 use quorate_node::{Pace, Pinned, Reader};
@@ -22,6 +22,7 @@ use tokio::sync::{Semaphore, oneshot};
 use tonic::Status;
 
 use super::plan::{Limits, Plan, PlanWriter};
+use super::revert::find_writes;
 use super::scope::{Scope, Target};
 use super::snapshot::{Snapshot, SnapshotStore, compacted_meanwhile};
 use crate::backup_search::{BackupReader, SearchError};
@@ -58,12 +59,6 @@ impl InspectApi<'_> {
             *moment = Moment::Revision(revision);
         }
         let pinned = pin_target(node.reader(), &scope.target).await;
-        if let Some(shown) = scope.target.reverted() {
-            let is_known = self.api.view(|store| store.knows_undos_after(shown)).await;
-            if !is_known || matches!(pinned, Err(Refusal::Compacted { .. })) {
-                return Err(unknown_steps(shown));
-            }
-        }
         let planner = Planner {
             scope,
             start: start.clone(),
@@ -149,9 +144,16 @@ impl Planner {
         if let Target::At(moment, _) = &mut self.scope.target {
             *moment = Moment::Revision(revision);
         }
-        let keys = self.keys(earlier, &now)?;
+        let reverted = self.reverted_writes(earlier, &now, backup.as_deref_mut())?;
+        let rules = self.scope.rules(now.revision, &reverted.revisions);
+        let mut keys = self.keys(earlier, &now, reverted.keys)?;
         let mut summary = self.describe_target(earlier)?;
-        let compacted = self.compacted_writes(&keys, &now, backup.as_deref_mut())?;
+        if self.scope.only_permitted_keys {
+            let readable = now.readable(&self.scope.requester, &keys)?;
+            summary.has_hidden_keys = readable.len() < keys.len();
+            keys = readable;
+        }
+        let compacted = self.compacted_writes(&keys, rules, &now, backup.as_deref_mut())?;
         summary.backup_problems = backup.map_or(Vec::new(), |backup| backup.problems.clone());
         let limits = Limits { preview_keys: self.limit, request_bytes: self.max_request_bytes };
         let mut writer = PlanWriter::new(
@@ -167,7 +169,7 @@ impl Planner {
             let (step, later) = rest.split_at(targets.len());
             // Only decoding shows whether a JSON value is an object.
             with_memory(self.memory_bytes, || {
-                self.compare(&now, &compacted, step, &targets, &mut writer)
+                self.compare(&now, rules, &compacted, step, &targets, &mut writer)
             })?;
             rest = later;
         }
@@ -179,14 +181,35 @@ impl Planner {
         writer.finish(revision)
     }
 
+    /// The writes of the operation to revert; none for another target.
+    fn reverted_writes(
+        &self,
+        earlier: Option<&Snapshot<'_>>,
+        now: &Snapshot<'_>,
+        backup: Option<&mut BackupReader>,
+    ) -> Result<RevertedWrites, Status> {
+        let Target::Reverted(operation, range) = &self.scope.target else {
+            return Ok(RevertedWrites::default());
+        };
+        let range = range.as_ref();
+        if backup.is_none() {
+            let history = earlier.expect("an undo has an earlier state");
+            return find_writes(*operation, range, now.revision, history, None);
+        }
+        let pin = self.reader.view(|store| self.reader.pin_in(store, store.oldest()));
+        let history = self.snapshot(self.runtime.block_on(pin), now.is_needed);
+        find_writes(*operation, range, now.revision, &history, backup)
+    }
+
     /// Searches the backup for conflicts of which the store has no trace (UNDO-10).
     fn compacted_writes<'k>(
         &self,
         keys: &'k [Key],
+        rules: UndoRules<'_>,
         now: &Snapshot<'_>,
         backup: Option<&mut BackupReader>,
     ) -> Result<CompactedWrites<'k>, Status> {
-        let after = self.scope.rules(now.revision).conflicts_after.unwrap_or(now.revision);
+        let after = rules.conflicts_after.unwrap_or(now.revision);
         let mut writes = CompactedWrites::new(keys, after);
         let oldest = || self.runtime.block_on(self.reader.view(Store::oldest));
         if let Some(backup) = backup
@@ -270,16 +293,19 @@ impl Planner {
     }
 
     /// The keys that may differ from their targets, in order.
-    fn keys(&self, earlier: Option<&Snapshot<'_>>, now: &Snapshot<'_>) -> Result<Vec<Key>, Status> {
+    fn keys(
+        &self,
+        earlier: Option<&Snapshot<'_>>,
+        now: &Snapshot<'_>,
+        reverted_keys: Vec<Key>,
+    ) -> Result<Vec<Key>, Status> {
         let earlier = || earlier.expect("an undo has an earlier state");
         let mut keys = match &self.scope.target {
             Target::Before(undone, range) => {
                 earlier()
                     .changed_in(KeyKind::Key, *undone..=*undone, range.as_ref(), |_, _| true)?
             }
-            Target::Reverted(shown, range) => {
-                earlier().changed_by_steps(*shown, now.revision, range.as_ref())?
-            }
+            Target::Reverted(..) => reverted_keys,
             Target::At(_, range) => {
                 let mut keys = earlier().keys_not_in(Some(now), range)?;
                 keys.extend(now.keys_not_in(Some(earlier()), range)?);
@@ -319,17 +345,17 @@ impl Planner {
     fn compare(
         &self,
         now: &Snapshot<'_>,
+        rules: UndoRules<'_>,
         compacted: &CompactedWrites<'_>,
         keys: &[Key],
         targets: &[TargetKey],
         writer: &mut PlanWriter,
     ) -> Result<(), Status> {
-        let rules = self.scope.rules(now.revision);
         let mut done = 0;
         while done < targets.len() {
             let differences = now.read(|source| {
-                let differences = Difference::read(source, rules, compacted, &targets[done..])?;
-                self.permit(source.store, &keys[done..][..differences.len()], &differences)?;
+                let mut differences = Difference::read(source, rules, compacted, &targets[done..])?;
+                self.permit(source.store, &keys[done..][..differences.len()], &mut differences)?;
                 Ok(differences)
             })?;
             done += differences.len();
@@ -344,11 +370,19 @@ impl Planner {
         &self,
         store: &Store,
         keys: &[Key],
-        differences: &[Option<Difference>],
+        differences: &mut [Option<Difference>],
     ) -> Result<(), Refusal> {
         let requester = &self.scope.requester;
-        if store.auth().rights(requester)?.is_root() {
+        let rights = store.auth().rights(requester)?;
+        if rights.is_root() {
             return Ok(());
+        }
+        if self.scope.only_permitted_keys {
+            for Difference { details, .. } in differences.iter_mut().flatten() {
+                if !rights.may_write(&KeyRange::point(details.key.clone())) {
+                    details.left_out = "you may not write this key".to_owned();
+                }
+            }
         }
         // That a key needs no write also says something about its value.
         for key in keys {
@@ -358,14 +392,6 @@ impl Planner {
         let txn = Txn { success: writes.map(Difference::operation).collect(), ..Txn::default() };
         Ok(store.permit(requester, &Operation::Txn(Box::new(txn)))?)
     }
-}
-
-fn unknown_steps(shown: Revision) -> Status {
-    Status::out_of_range(format!(
-        "this member no longer knows which writes after revision {shown} belong to that undo, \
-         because of a restart, a compaction or their number: try another member. `quoratectl undo \
-         --to {shown} --prefix PREFIX` also reverts them, but with all that others have written there"
-    ))
 }
 
 /// The error for a target that the store does not have.

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_api::grpc::status;
-use quorate_history::{Moment, UndoRules};
+use quorate_history::{Moment, OperationRef, UndoRules};
 use quorate_proto::inspect::{BulkWriteRequest, UndoRequest};
 use quorate_proto::recipes::below;
-use quorate_store::command::{UndoMark, UndoTarget};
+use quorate_store::codec::Wire as _;
+use quorate_store::command::{Blob, UndoMark, UndoTarget};
 use quorate_store::{Key, KeyRange, Refusal, Requester, Revision, UnixMs};
 use tonic::Status;
 
@@ -29,6 +30,11 @@ pub(super) struct Scope {
     /// Later changes are conflicts; `None` for those after the undone revision.
     newer_than: Option<Revision>,
     with_leased_keys: bool,
+    /// Keys that the user may not read or write are left out, instead of failing the plan.
+    pub(super) only_permitted_keys: bool,
+    import_id: u32,
+    /// Whether the cluster's data format has operation IDs.
+    pub(super) has_operation_id: bool,
 }
 
 /// The state that keys are to get.
@@ -37,7 +43,7 @@ pub(super) enum Target {
     /// That before a revision, for the keys that it has changed: all, or those in a range.
     Before(Revision, Option<KeyRange>),
     /// That at the preview of an earlier undo, for the keys that this undo has written.
-    Reverted(Revision, Option<KeyRange>),
+    Reverted(OperationRef, Option<KeyRange>),
     /// That at a moment.
     At(Moment, KeyRange),
     Deleted(KeyRange),
@@ -56,16 +62,28 @@ impl Scope {
         let reverted = Revision::from_wire(request.revert_revision);
         let target = match (Revision::from_wire(request.revision), reverted, moment, range) {
             (Some(undone), None, None, range) => Target::Before(undone, range),
-            (None, Some(shown), None, range) => Target::Reverted(shown, range),
+            (None, Some(shown), None, range) => {
+                Target::Reverted(OperationRef { shown, id: request.revert_operation_id }, range)
+            }
             (None, None, Some(moment), Some(range)) => Target::At(moment, range),
             _ => {
                 let reason = "set either `revision`, `revert_revision`, or `to_revision` and `key`";
                 return Err(Status::invalid_argument(reason));
             }
         };
-        let newer_than = Revision::from_wire(request.newer_than_revision);
-        let with_leased_keys = request.with_leased_keys;
-        Ok(Self { requester: requester.clone(), target, shown, newer_than, with_leased_keys })
+        if request.revert_operation_id != 0 && reverted.is_none() {
+            return Err(Status::invalid_argument("`revert_operation_id` needs `revert_revision`"));
+        }
+        Ok(Self {
+            requester: requester.clone(),
+            target,
+            shown,
+            newer_than: Revision::from_wire(request.newer_than_revision),
+            with_leased_keys: request.with_leased_keys,
+            only_permitted_keys: request.only_permitted_keys,
+            import_id: 0,
+            has_operation_id: false,
+        })
     }
 
     pub(super) fn of_bulk_write(
@@ -97,6 +115,9 @@ impl Scope {
             shown,
             newer_than: None,
             with_leased_keys: false,
+            only_permitted_keys: false,
+            import_id: request.import_id,
+            has_operation_id: false,
         })
     }
 
@@ -104,22 +125,38 @@ impl Scope {
     pub(super) fn mark(&self) -> UndoMark {
         let target = match self.target {
             Target::Before(undone, _) => UndoTarget::Before(undone),
-            Target::At(Moment::Revision(revision), _) | Target::Reverted(revision, _) => {
-                UndoTarget::At(revision)
-            }
+            Target::At(Moment::Revision(revision), _) => UndoTarget::At(revision),
+            Target::Reverted(operation, _) => UndoTarget::At(operation.shown),
             Target::At(Moment::Time(_), _) => unreachable!("the planner resolves the time"),
             Target::Deleted(_) | Target::Values(_) => UndoTarget::Bulk,
         };
         let shown = self.shown.expect("a plan has the revision of its preview");
-        UndoMark { target, shown, is_for_v2: false }
+        UndoMark { target, shown, operation_id: self.operation_id(target), is_for_v2: false }
     }
 
-    /// How keys are compared with their state at `now`.
-    pub(super) fn rules(&self, now: Revision) -> UndoRules {
+    /// A checksum of the user and the request, so that each member finds the same ID for each step.
+    /// It omits the keys of an import, which differ between its calls.
+    fn operation_id(&self, target: UndoTarget) -> u32 {
+        if !self.has_operation_id {
+            return 0;
+        }
+        let mut bytes = Vec::new();
+        target.encode(&mut bytes);
+        self.import_id.encode(&mut bytes);
+        self.target.reverted().map_or(0, |operation| operation.id).encode(&mut bytes);
+        self.target.range().cloned().encode(&mut bytes);
+        if let Requester::User { name, .. } = &self.requester {
+            bytes.extend(name.as_bytes());
+        }
+        Blob::new(bytes.into()).crc.max(1)
+    }
+
+    /// How keys are compared with their state at `now`. `reverted` has the revisions to revert.
+    pub(super) fn rules<'a>(&self, now: Revision, reverted: &'a [Revision]) -> UndoRules<'a> {
         let reason = if self.target.is_bulk_write() { LEASED_IN_BULK } else { LEASED };
         let leased_reason = (!self.with_leased_keys).then_some(reason);
-        let reverted = self.target.reverted();
-        let conflicts_after = self.newer_than.or(self.target.undone()).or(reverted);
+        let reverted_after = self.target.reverted().map(|operation| operation.shown);
+        let conflicts_after = self.newer_than.or(self.target.undone()).or(reverted_after);
         UndoRules { conflicts_after, reverted, now, leased_reason }
     }
 }
@@ -147,10 +184,10 @@ impl Target {
         }
     }
 
-    /// The revision of the preview whose steps are reverted.
-    pub(super) fn reverted(&self) -> Option<Revision> {
+    /// The operation whose steps are reverted.
+    pub(super) fn reverted(&self) -> Option<OperationRef> {
         match self {
-            Self::Reverted(shown, _) => Some(*shown),
+            Self::Reverted(operation, _) => Some(*operation),
             Self::Before(..) | Self::At(..) | Self::Deleted(_) | Self::Values(_) => None,
         }
     }
@@ -162,7 +199,7 @@ impl Target {
             Self::Before(undone, _) => {
                 Some(Moment::Revision(undone.previous().max(Revision::FIRST)))
             }
-            Self::Reverted(shown, _) => Some(Moment::Revision(*shown)),
+            Self::Reverted(operation, _) => Some(Moment::Revision(operation.shown)),
             Self::At(moment, _) => Some(*moment),
             Self::Deleted(_) | Self::Values(_) => None,
         }

@@ -11,7 +11,7 @@ use quorate_node::{Pace, Pinned};
 use quorate_proto::recipes::below;
 use quorate_store::tree::View;
 use quorate_store::{
-    Key, KeyKind, KeyRange, KeyVersion, Position, ReadError, Refusal, Revision, Store,
+    Key, KeyKind, KeyRange, KeyVersion, Position, ReadError, Refusal, Requester, Revision, Store,
 };
 use tokio::runtime::Handle;
 use tonic::Status;
@@ -53,35 +53,6 @@ impl Snapshot<'_> {
         })
     }
 
-    /// The keys that the steps of one undo have changed, whose preview was at this snapshot's
-    /// revision, `shown`. The snapshot is pinned, so no compaction removes later revisions.
-    pub(super) fn changed_by_steps(
-        &self,
-        shown: Revision,
-        now: Revision,
-        range: Option<&KeyRange>,
-    ) -> Result<Vec<Key>, Status> {
-        let mut undos = Vec::new();
-        let keys =
-            self.changed_in(KeyKind::Key, shown.next()..=now, range, |store, revision| {
-                let Some(mark) = store.undo_mark(revision).filter(|mark| mark.shown == shown)
-                else {
-                    return false;
-                };
-                let undo = (mark.target, store.author(revision).map(str::to_owned));
-                if !undos.contains(&undo) {
-                    undos.push(undo);
-                }
-                true
-            })?;
-        if undos.len() > 1 {
-            return Err(Status::failed_precondition(format!(
-                "several undos began after revision {shown}: select the keys of one with --prefix"
-            )));
-        }
-        Ok(keys)
-    }
-
     /// The keys or directories that some of the revisions after this snapshot's have changed.
     pub(super) fn changed_in(
         &self,
@@ -110,6 +81,18 @@ impl Snapshot<'_> {
         };
         while self.read(&mut step)? {}
         Ok(keys)
+    }
+
+    /// The keys that a user may read.
+    pub(super) fn readable(&self, requester: &Requester, keys: &[Key]) -> Result<Vec<Key>, Status> {
+        let mut readable = Vec::new();
+        for step in keys.chunks(STEP_KEYS) {
+            readable.extend(self.read(|Source { store, .. }| {
+                let rights = store.auth().rights(requester).map_err(Refusal::from)?;
+                Ok(step.iter().filter(|key| rights.may_read_key(key)).cloned().collect::<Vec<_>>())
+            })?);
+        }
+        Ok(readable)
     }
 
     /// Whether one of the keys is missing. Only then can a compaction hide its last change.

@@ -65,7 +65,9 @@ impl Commands {
             2 => UndoTarget::Bulk,
             _ => return txn,
         };
-        let mark = UndoMark { target, shown: revision.next(), is_for_v2: self.one_in(2) };
+        let is_for_v2 = self.one_in(2);
+        let operation_id = if self.format >= 8 { self.below(3) as u32 } else { 0 };
+        let mark = UndoMark { target, shown: revision.next(), operation_id, is_for_v2 };
         Txn { undo: Some(mark), ..txn }
     }
 

@@ -1,7 +1,7 @@
 //! Prints the difference between two versions of a key.
 
 use quorate_client::cli::failure::Failure;
-use quorate_kubernetes::{Error, Object, View, decode};
+use quorate_kubernetes::{Error, Object, View, decode_at};
 use quorate_proto::inspect::Version;
 use similar::{ChangeTag, TextDiff};
 
@@ -16,11 +16,12 @@ const MAX_LINE_CHARS: usize = 1_000;
 const SAME: &str = "  (unchanged)";
 
 /// Fails if the output format would print the stored bytes of a Secret without `--show-secrets`.
+/// Each version comes with its key.
 pub(super) fn check_secrets<'a>(
     print: Printer,
-    versions: impl IntoIterator<Item = &'a Version>,
+    versions: impl IntoIterator<Item = (&'a [u8], &'a Version)>,
 ) -> Result<(), Failure> {
-    let is_secret = |version: &Version| match decode(&version.value) {
+    let is_secret = |(name, version): (&[u8], &Version)| match decode_at(name, &version.value) {
         Some(Ok(object)) => object.kind() == "Secret",
         None | Some(Err(Error::Encrypted { .. })) => false,
         // Its kind is unknown.
@@ -37,8 +38,13 @@ pub(super) fn check_secrets<'a>(
 }
 
 /// Prints what differs between two versions of a key.
-pub(super) fn show_changes(out: &mut Text, before: Option<&Version>, after: Option<&Version>) {
-    let lines = object_changes(before, after, out.view());
+pub(super) fn show_changes(
+    out: &mut Text,
+    name: &[u8],
+    before: Option<&Version>,
+    after: Option<&Version>,
+) {
+    let lines = object_changes(name, before, after, out.view());
     let lines = lines.unwrap_or_else(|| changes(value(before), value(after)));
     lines.iter().for_each(|line| out.line(line));
 }
@@ -50,6 +56,7 @@ fn value(version: Option<&Version>) -> &[u8] {
 /// The fields that differ, or the YAML of an object that is created or deleted. `None` unless a
 /// value is from Kubernetes: its text must not be compared, because that would print Secrets.
 fn object_changes(
+    name: &[u8],
     before: Option<&Version>,
     after: Option<&Version>,
     view: View,
@@ -63,7 +70,7 @@ fn object_changes(
         Ok(changes.iter().map(ToString::to_string).collect())
     };
     let (lines, subject): (Result<Vec<_>, Error>, _) =
-        match [before, after].map(|version| decode(value(version))) {
+        match [before, after].map(|version| decode_at(name, value(version))) {
             [None, None] => return None,
             _ if value(before) == value(after) => return Some(vec![SAME.to_owned()]),
             [Some(Ok(old)), Some(Ok(new))] => (fields(old, new), after),
@@ -143,7 +150,8 @@ mod tests {
             revision: 7,
             ..Version::default()
         });
-        object_changes(Some(&before), Some(&after), View::default()).unwrap()
+        object_changes(b"/registry/secrets/a/b", Some(&before), Some(&after), View::default())
+            .unwrap()
     }
 
     fn secret(data: &str) -> String {

@@ -81,18 +81,19 @@ impl History {
         let page = RevisionsResponse { compacted_version, ..listing.take_page() };
         let changes = page.revisions.iter().flat_map(|row| &row.keys);
         let versions = changes.flat_map(|change| &change.after).chain(&page.compacted_version);
-        check_secrets(context.print, versions)?;
+        let name = bytes(&self.name);
+        check_secrets(context.print, versions.map(|version| (&name[..], version)))?;
         if page.revisions.is_empty() && page.compacted_version.is_none() {
             listing.check()?;
             return Err(Failure::error(format!(
                 "no versions found: the key \"{}\" was never written, or its history was compacted. \
                  To include all keys that start with it, use --prefix",
-                key(&bytes(&self.name))
+                key(&name)
             )));
         }
         context.print.response(&page, |out| {
             page.revisions.iter().for_each(|row| show_row(out, row));
-            page.compacted_version.iter().for_each(|version| show(out, version, None));
+            page.compacted_version.iter().for_each(|version| show(out, &name, version, None));
         })?;
         if listing.request.limit > 0 && page.next_revision > 0 {
             let next = page.next_revision + 1;
@@ -123,11 +124,11 @@ fn show_row(out: &mut Text, row: &RevisionSummary) {
         ..Version::default()
     };
     for change in &row.keys {
-        show(out, change.after.as_ref().unwrap_or(&deletion), change.before.as_ref());
+        show(out, &change.key, change.after.as_ref().unwrap_or(&deletion), change.before.as_ref());
     }
 }
 
-fn show(out: &mut Text, version: &Version, previous: Option<&Version>) {
+fn show(out: &mut Text, name: &[u8], version: &Version, previous: Option<&Version>) {
     let mut line = format!("revision {}", version.revision);
     if version.written_at > 0 {
         line += &format!(", {}", rfc1123(version.written_at));
@@ -140,5 +141,5 @@ fn show(out: &mut Text, version: &Version, previous: Option<&Version>) {
         line += &format!(", lease {:x}", version.lease);
     }
     out.line(line);
-    show_changes(out, previous, Some(version));
+    show_changes(out, name, previous, Some(version));
 }

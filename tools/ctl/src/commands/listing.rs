@@ -150,8 +150,10 @@ impl Listing {
     /// Prints the rows that are not printed yet, and returns them.
     pub(super) fn print_rows(&mut self, print: Printer) -> Result<Vec<RevisionSummary>, Failure> {
         let page = self.take_page();
-        let keys = page.revisions.iter().flat_map(|row| &row.keys);
-        check_secrets(print, keys.flat_map(|key| key.before.iter().chain(&key.after)))?;
+        for change in page.revisions.iter().flat_map(|row| &row.keys) {
+            let versions = change.before.iter().chain(&change.after);
+            check_secrets(print, versions.map(|version| (&change.key[..], version)))?;
+        }
         if !page.revisions.is_empty() || !page.gaps.is_empty() {
             print.response(&page, |out| {
                 page.revisions.iter().for_each(|row| show(out, row, page.next_revision))
@@ -333,6 +335,9 @@ fn show(out: &mut Text, row: &RevisionSummary, unread: i64) {
     if row.undo.is_some_and(|undo| undo.shown_revision < unread) {
         line += "  (and perhaps earlier steps)";
     }
+    if row.has_hidden_keys {
+        line += "  (and keys that you may not read)";
+    }
     if !row.manager.is_empty() {
         line += &format!("  [{}]", row.manager);
     }
@@ -344,7 +349,7 @@ fn show(out: &mut Text, row: &RevisionSummary, unread: i64) {
         if key_count > 1 {
             out.line(format_args!(" {}", key(&change.key)));
         }
-        show_changes(out, change.before.as_ref(), change.after.as_ref());
+        show_changes(out, &change.key, change.before.as_ref(), change.after.as_ref());
     }
     let unlisted = key_count - row.keys.len() as i64;
     if !row.keys.is_empty() && unlisted > 0 {

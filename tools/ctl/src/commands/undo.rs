@@ -50,9 +50,15 @@ pub(crate) struct Undo {
     /// Roll back to this point, deleting keys created since.
     #[arg(long, group = "state", value_name = MOMENT, value_parser = moment)]
     to: Option<Moment>,
-    /// Revert the steps of an earlier undo, which prints this number.
+    /// Revert the steps of an earlier undo or of a write from the console, which prints this number.
     #[arg(long, group = "state", value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
     revert: Option<i64>,
+    /// With --revert, select one of several operations that began at that revision.
+    #[arg(long, value_name = "ID", requires = "revert", conflicts_with_all = ["revision", "to"], value_parser = clap::value_parser!(u32).range(1..))]
+    operation: Option<u32>,
+    /// Skip the keys that you may not read or write, instead of failing.
+    #[arg(long, conflicts_with = "to")]
+    only_permitted_keys: bool,
     /// Leave keys alone that were changed again.
     ///
     /// That is after the undone revision, or with --to, after the diff was shown. To resume an
@@ -139,7 +145,10 @@ impl Undo {
         };
         match chooser::choose(context, prefix).await? {
             Choice::Revision(revision) => self.revision = Some(revision),
-            Choice::Steps(shown) => self.revert = Some(shown),
+            Choice::Steps(origin) => {
+                self.revert = Some(origin.shown_revision);
+                self.operation = Some(origin.operation_id);
+            }
         }
         Ok(())
     }
@@ -241,8 +250,8 @@ impl Undo {
         preview: &UndoResponse,
     ) -> Result<(), Failure> {
         let arguments = self.selection_arguments();
-        let revert =
-            format!("quoratectl undo --revert {} --in-steps{arguments}", request.shown_revision);
+        let target = revert_arguments(request.shown_revision, preview.operation_id);
+        let revert = format!("quoratectl undo {target} --in-steps{arguments}");
         let advice =
             format!("resume with the same connection flags and: {}", self.resume_command(&request));
         note(format_args!("to revert what this command writes: {revert}"));
@@ -292,7 +301,7 @@ impl Undo {
     fn resume_command(&self, request: &UndoRequest) -> String {
         let target = match (self.revision, self.revert) {
             (Some(revision), _) => format!("--revision {revision}"),
-            (None, Some(shown)) => format!("--revert {shown}"),
+            (None, Some(shown)) => revert_arguments(shown, request.revert_operation_id),
             (None, None) => format!("--to {}", request.to_revision),
         };
         let newer_than = match (request.newer_than_revision, self.revision.or(self.revert)) {
@@ -311,6 +320,7 @@ impl Undo {
         let flags = [
             (" --bypass-kubernetes", self.bypass_kubernetes),
             (" --with-leased-keys", self.with_leased_keys),
+            (" --only-permitted-keys", self.only_permitted_keys),
             (" --prefix", keys.prefix),
             (" --from-key", keys.from_key),
             (" --", has_dash),
@@ -337,6 +347,8 @@ impl Undo {
             revision: self.revision.unwrap_or(0),
             to_revision: self.to.map_or(0, |to| to.revision),
             revert_revision: self.revert.unwrap_or(0),
+            revert_operation_id: self.operation.unwrap_or(0),
+            only_permitted_keys: self.only_permitted_keys,
             to_time: self.to.map_or(0, |to| to.time),
             key,
             range_end,
@@ -352,6 +364,14 @@ impl Undo {
     }
 }
 
+/// The arguments that select the steps of an operation. Its ID is 0 before data format 8.
+fn revert_arguments(shown_revision: i64, operation_id: u32) -> String {
+    match operation_id {
+        0 => format!("--revert {shown_revision}"),
+        _ => format!("--revert {shown_revision} --operation {operation_id}"),
+    }
+}
+
 async fn read_preview(context: &Context, request: &UndoRequest) -> Result<UndoResponse, Failure> {
     let mut call = pin!(context.inspect(request.clone()));
     let result = match tokio::time::timeout(SLOW_PREVIEW, &mut call).await {
@@ -363,11 +383,13 @@ async fn read_preview(context: &Context, request: &UndoRequest) -> Result<UndoRe
     };
     let preview = result.map_err(|mut failure| {
         if failure.reason == Some(Reason::PermissionDenied) && request.key.is_empty() {
-            failure.text += "\nto undo only your own keys of this revision, add --prefix PREFIX";
+            failure.text += "\nto undo only your own keys of this revision, add --only-permitted-keys or --prefix PREFIX";
         }
         failure
     })?;
-    let versions = preview.keys.iter().flat_map(|key| [&key.before, &key.now]);
-    check_secrets(context.print, versions.flatten())?;
+    for difference in &preview.keys {
+        let versions = difference.before.iter().chain(&difference.now);
+        check_secrets(context.print, versions.map(|version| (&difference.key[..], version)))?;
+    }
     Ok(preview)
 }

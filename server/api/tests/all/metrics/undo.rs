@@ -474,8 +474,8 @@ fn objects_of_kubernetes_are_only_written_or_deleted_with_the_override() {
                 let mut mistake = 0;
                 for (value, other) in [(earlier, "1"), (later, "2")] {
                     let write = match value {
-                        "" => delete("k/"),
-                        _ => Op::RequestPut(put("k/object", value)),
+                        "" => delete("/registry/k/"),
+                        _ => Op::RequestPut(put("/registry/k/object", value)),
                     };
                     let other = Op::RequestPut(put("other", other));
                     mistake = session.txn(vec![write, other]).await;
@@ -490,7 +490,7 @@ fn objects_of_kubernetes_are_only_written_or_deleted_with_the_override() {
 
                 request.bypass_kubernetes = true;
                 session.preview_and_undo(&request).await.expect("undone");
-                let restored = session.keys().await.remove("k/object");
+                let restored = session.keys().await.remove("/registry/k/object");
                 assert_eq!(restored.unwrap_or_default().0, earlier);
             }
         }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use quorate_client::cli::failure::Failure;
 use quorate_client::cli::time::moment;
 use quorate_history::add_hidden;
-use quorate_proto::inspect::{HiddenWrites, RevisionSummary, RevisionsRequest};
+use quorate_proto::inspect::{HiddenWrites, RevisionSummary, RevisionsRequest, UndoOrigin};
 
 use crate::commands::listing::Listing;
 use crate::context::Context;
@@ -26,8 +26,8 @@ const DELETION_PAGES: usize = 8;
 /// What the user wants to undo.
 pub(super) enum Choice {
     Revision(i64),
-    /// All steps of the undo that was previewed at this revision.
-    Steps(i64),
+    /// All steps of an undo or a bulk write.
+    Steps(UndoOrigin),
 }
 
 /// Lists the changes of the keys with a prefix, and asks for one.
@@ -45,7 +45,7 @@ pub(super) async fn choose(context: &Context, prefix: Bytes) -> Result<Choice, F
     };
     let row = rows.into_iter().find(|row| row.revision == revision);
     if let Some(undo) = row.and_then(|row| row.undo) {
-        return Ok(Choice::Steps(undo.shown_revision));
+        return Ok(Choice::Steps(undo));
     }
     Ok(Choice::Revision(revision))
 }

@@ -59,6 +59,9 @@ impl Preview<'_> {
                 if response.is_from_backup { "the backup" } else { "the cluster's history" };
             out.line(format_args!("source: {source}, at revision {}", response.to_revision));
         }
+        if response.has_hidden_keys {
+            out.line("the change also included keys that you may not read: they stay as they are");
+        }
         for problem in &response.backup_problems {
             out.line(format_args!("cannot search all of the backup for later changes: {problem}"));
         }
@@ -173,7 +176,7 @@ fn show(out: &mut Text, difference: &KeyDifference, keeps_newer: bool) {
         line += &format!("; {conflict}");
     }
     out.line(line);
-    show_changes(out, now.as_ref(), before.as_ref());
+    show_changes(out, &difference.key, now.as_ref(), before.as_ref());
 }
 
 /// Such as "45 seconds" or "3 days", rounded down.
