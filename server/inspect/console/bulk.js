@@ -21,6 +21,9 @@ const NO_PROGRESS = { restored: 0, deleted: 0, kept: 0, part: 0 };
 
 const sum = (responses, field) => responses.reduce((total, response) => total + Number(response[field] ?? 0), 0);
 
+/** The arguments of `quoratectl undo` that select an operation. It has no `id` before data format 8. */
+export const revertArguments = ({ shown, id }) => `--revert ${shown}${id ? ` --operation ${id}` : ""}`;
+
 /** Yields the combined preview of all parts. */
 async function* loadPreview({ path, requests }, signal) {
   const parts = [];
@@ -28,9 +31,13 @@ async function* loadPreview({ path, requests }, signal) {
   const keys = parts.flatMap((part) => part.keys ?? []);
   // Skipped keys come first, as they do within each part.
   keys.sort((a, b) => Boolean(b.left_out) - Boolean(a.left_out));
+  const revision = parts[0]?.header.revision;
   yield {
     parts,
-    revision: parts[0]?.header.revision,
+    revision,
+    // The parts of an import are one operation.
+    operations: [...new Set(parts.map((part) => part.operation_id))].map((id) => ({ shown: revision, id })),
+    hasHiddenKeys: parts.some((part) => part.has_hidden_keys),
     keys: keys.slice(0, MAX_LISTED_KEYS),
     restored: sum(parts, "restored"),
     deleted: sum(parts, "deleted"),
@@ -83,8 +90,8 @@ function resultText(operation, { restored, deleted, kept }, skipped) {
 }
 
 /** Deletions come first, because they reveal a wrong target. */
-function planText(operation, { restored, deleted, skipped }) {
-  if (!restored && !deleted) return skipped || operation.note ? "Nothing to change." : "Nothing to change: the keys are already in this state.";
+function planText(operation, { restored, deleted, skipped, hasHiddenKeys }) {
+  if (!restored && !deleted) return skipped || hasHiddenKeys || operation.note ? "Nothing to change." : "Nothing to change: the keys are already in this state.";
   return `This will ${phrases([["delete", deleted], [operation.verb, restored]]).join(" and ")}.`;
 }
 
@@ -118,6 +125,11 @@ function Preview({ operation, preview, isBlocked }) {
     ${operation.command && html`
       <p class="quiet">${targetText(operation.requests[0], first)}</p>`}
     ${operation.note && html`<p class="notice">${operation.note}</p>`}
+    ${preview.hasHiddenKeys && html`
+      <p class="notice">
+        This change also included keys that you may not read. They stay as they are, so it will be
+        ${" only partly undone. To undo all of it, ask a user with more permissions."}
+      </p>`}
     ${skipped > 0 && html`<p class="notice">${plural(skipped, "key")} will be skipped. The list shows why.</p>`}
     <${KeyDiffs} diffs=${diffs} total=${restored + deleted + skipped} />`;
 }
@@ -154,15 +166,16 @@ function Commands({ operation, preview, choice }) {
   // Conflicts that the user has not chosen to overwrite must stay conflicts.
   const keepNewerThan = (!choice?.overwrite && (revision ?? reverted)) || preview.revision;
   const options = isResumable ? { inSteps: true, keepNewerThan } : {};
-  const revert = `quoratectl undo --revert ${preview.revision} --in-steps`;
+  const revert = preview.operations.map((steps) => `quoratectl undo ${revertArguments(steps)} --in-steps`).join(" && ");
+  const limit = preview.operations[0].id ? "while the history or the backup has them" : "until this member restarts (the upgrade is not finished)";
   return html`
     ${operation.command && html`
       <p class="quiet">
         ${isResumable ? "To resume after an interruption, run:" : "Equivalent command:"}
       </p>
-      <${Command} text=${operation.command(options)} />`}
+      <${Command} text=${operation.command({ ...options, hasHiddenKeys: preview.hasHiddenKeys })} />`}
     ${!preview.isAtomic && html`
-      <p class="quiet">To revert these steps, even after an interruption, run:</p>
+      <p class="quiet">You can revert these steps ${limit}, even after an interruption:</p>
       <${Command} text=${revert} />`}`;
 }
 

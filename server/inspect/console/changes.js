@@ -1,12 +1,12 @@
 // The Changes page: one row for each change, the newest first, with its diff and its undo.
 //
 // Routine writes are left out or folded, but a busy cluster can still fill any list with updates.
-// So the latest deletions get a table of their own.
+// So the latest deletions get a table of their own, in which those of a queue are one row.
 
 import { call } from "./api.js";
-import { fromBase64, fromText, fromUrl, toBase64 } from "./bytes.js";
+import { fromBase64, fromText, toBase64 } from "./bytes.js";
+import { filterLink, parseFilter } from "./changes-filter.js";
 import { Incidents } from "./deletions.js";
-import { joinPage } from "./fold.js";
 import { date, number, plural } from "./format.js";
 import { KeyDiffs } from "./key-diffs.js";
 import { recoverLink } from "./kubernetes.js";
@@ -20,7 +20,7 @@ import {
 import { useLive, usePages } from "./state.js";
 import { Bytes, fromField, Lines, plain } from "./text.js";
 import { undoCommand, UndoDialog } from "./undo.js";
-import { html, useRef, useState } from "./vendor/preact.js";
+import { html, useLayoutEffect, useRef, useState } from "./vendor/preact.js";
 
 const KUBERNETES = "/registry/";
 const PAGE = 100;
@@ -45,19 +45,21 @@ const HIDDEN_LABELS = {
 };
 const NO_RESULT = { revisions: [], gaps: [], hidden: {} };
 
-function addPage(result, page, isFolded) {
-  const { revisions = [], gaps = [], hidden = {} } = page;
-  const rows = result.revisions;
+function addPage(result, page) {
+  const { revisions = [], continued_rows: continuedRows = [], gaps = [], hidden = {} } = page;
+  const continued = new Map(continuedRows.map((row) => [row.revision, row]));
+  const rows = result.revisions.map((row) => continued.get(row.revision) ?? row);
   const totals = Object.keys(HIDDEN_LABELS).map((name) =>
     [name, (result.hidden[name] ?? 0) + Number(hidden[name] ?? 0)]);
   return {
-    revisions: isFolded ? joinPage(rows, revisions) : rows.concat(revisions),
+    revisions: rows.concat(revisions),
     gaps: result.gaps.concat(gaps),
     hidden: Object.fromEntries(totals),
     untimedRevision: page.untimed_revision ?? result.untimedRevision,
     isStale: result.isStale || page.is_stale,
     backup: result.backup?.problems ? result.backup : page.backup ?? result.backup,
     next: page.next_revision,
+    foldState: page.fold_state,
     isBackupNext: page.is_backup_next,
   };
 }
@@ -69,11 +71,11 @@ async function* search(filter, count, previous, signal, maxCalls = MAX_CALLS) {
   let backupCalls = 0;
   for (let calls = 0; calls < maxCalls && backupCalls < MAX_BACKUP_CALLS; calls++) {
     const limit = maxRows - result.revisions.length;
-    const request = { with_backup: true, ...filter, next_revision: result.next, limit };
+    const request = { with_backup: true, ...filter, next_revision: result.next, fold_state: result.foldState, limit };
     const load = () => call("/v3/inspect/revisions", request, signal);
     const page = await (result.isBackupNext ? queueBackupSearch(load) : load());
     if (page.backup) backupCalls += 1;
-    result = addPage(result, page, filter.fold);
+    result = addPage(result, page);
     yield result;
     if (!result.next || result.revisions.length >= maxRows) return;
     // Searching further would delay the diff or the undo of these rows.
@@ -86,12 +88,26 @@ async function* search(filter, count, previous, signal, maxCalls = MAX_CALLS) {
 const keyCount = ({ created = 0, updated = 0, deleted = 0 }) => Number(created) + Number(updated) + Number(deleted);
 
 /** A row with the steps of an undo or a bulk write is reverted as a whole. */
-function undoTarget({ revision, undo }, filter) {
+function undoTarget({ revision, undo, has_hidden_keys: hasHiddenKeys }, filter) {
   const prefix = fromBase64(filter.prefix);
-  return undo ? { reverts: [undo.shown_revision], prefix } : { revision, prefix };
+  const subject = undo ? { reverts: [{ shown: undo.shown_revision, id: undo.operation_id }] } : { revision };
+  return { ...subject, prefix, hasHiddenKeys: hasHiddenKeys && !prefix };
 }
 
-const foldedWrites = ({ undo, folded }) => plural(folded.count, undo ? "step" : "update");
+/** A row with several deletions in one folder has no undo, because they may be unrelated. */
+const isQueue = ({ undo, folded, deleted }) => Boolean(folded && deleted && !undo);
+
+function foldedWrites(row) {
+  if (isQueue(row)) return plural(row.folded.count, "deletion");
+  return plural(row.folded.count, row.undo ? "step" : "update");
+}
+
+/** The page that has a row for each deletion of a queue. */
+function queueLink(row, values) {
+  const folder = fromBase64(row.key);
+  const prefix = folder.startsWith(values.prefix) ? folder : values.prefix;
+  return filterLink({ ...values, prefix, deletions: true, routine: true });
+}
 
 function diffOf({ key, before, after }) {
   const diff = { key, older: before, newer: after };
@@ -113,7 +129,7 @@ function Details({ row, filter }) {
     ${row.folded && html`<p class="quiet">Showing the last of ${foldedWrites(row)}.</p>`}
     ${revision && keyCount(revision) > keyCount(row) && html`<p class="notice">This revision also changed keys that your filters hide. Undo includes them.</p>`}
     ${revision && html`<${KeyDiffs} diffs=${(revision.keys ?? []).map(diffOf)} total=${keyCount(revision)} />`}
-    <${Command} text=${undoCommand(undoTarget(row, filter))} />`;
+    ${!isQueue(row) && html`<${Command} text=${undoCommand(undoTarget(row, filter))} />`}`;
 }
 
 function Summary({ row, toggle }) {
@@ -126,7 +142,8 @@ function Summary({ row, toggle }) {
     ${row.folded && html`
       ${" "}<small>
         (${foldedWrites(row)} since revision ${number(row.folded.first_revision)})
-      </small>`}`;
+      </small>`}
+    ${row.has_hidden_keys && html`${" "}<small>(and keys that you may not read)</small>`}`;
   if (keyCount(row) > 1) return summary;
   const key = fromBase64(row.key);
   return html`
@@ -137,7 +154,11 @@ function Summary({ row, toggle }) {
 /** The time of day, with the date unless it is today. */
 const time = (ms) => date(ms).replace(date(Date.now()).slice(0, 11), "");
 
-function columns(rows, onUndo) {
+function columns(rows, values, onUndo) {
+  const action = (row) => {
+    if (isQueue(row)) return html`<a href=${queueLink(row, values)}>Show all</a>`;
+    return mayWrite && html`<button aria-label="Undo revision ${row.revision}" onClick=${() => onUndo(row)}>Undo</button>`;
+  };
   const optional = (name, field) => rows.some((row) => row[field]) && { name, cell: (row) => row[field] && html`<${Bytes} bytes=${fromText(row[field])} />` };
   return [
     { name: "Change", kind: "wide", cell: (row, toggle) => html`<${Summary} row=${row} toggle=${toggle} />` },
@@ -145,7 +166,7 @@ function columns(rows, onUndo) {
     { name: "Revision", kind: "number", cell: ({ revision }) => number(revision) },
     optional("User", "user"),
     optional("Field manager", "manager"),
-    mayWrite && { name: "", cell: (row) => html`<button aria-label="Undo revision ${row.revision}" onClick=${() => onUndo(row)}>Undo</button>` },
+    (mayWrite || rows.some(isQueue)) && { name: "", cell: action },
   ].filter(Boolean);
 }
 
@@ -159,13 +180,13 @@ function emptyText(filter, { next, backup, gaps }) {
   return `No ${subject} found${scope}${period}. Searched the cluster's history${backup ? " and the backup" : ""}.`;
 }
 
-const Rows = ({ label, rows, filter, onUndo, empty }) => html`
-  <${Table} label=${label} columns=${columns(rows, onUndo)} rows=${rows} empty=${empty}
+const Rows = ({ label, rows, values, filter, onUndo, empty }) => html`
+  <${Table} label=${label} columns=${columns(rows, values, onUndo)} rows=${rows} empty=${empty}
     id=${({ revision }) => revision}
     details=${(row) => html`<${Details} row=${row} filter=${filter} />`} />`;
 
 /** The latest deletions, unless all of them are among the first of the `changes`. */
-function Deletions({ filter, changes, onUndo }) {
+function Deletions({ values, filter, changes, onUndo }) {
   const since = filter.since ?? { time: (filter.until?.time ?? Date.now()) - DELETION_PERIOD_MS };
   const request = { ...filter, since, only_deletions: true, with_backup: false };
   const load = (previous, signal) =>
@@ -174,7 +195,7 @@ function Deletions({ filter, changes, onUndo }) {
   const lastVisible = Number(changes.slice(0, VISIBLE_ROWS).at(-1)?.revision ?? 0);
   return rows.some(({ revision }) => Number(revision) < lastVisible) && html`
     <h2>Recent deletions</h2>
-    <${Rows} label="Recent deletions" rows=${rows} filter=${filter} onUndo=${onUndo} />
+    <${Rows} label="Recent deletions" rows=${rows} values=${values} filter=${filter} onUndo=${onUndo} />
     <h2>Recent changes</h2>`;
 }
 
@@ -187,7 +208,8 @@ function Hidden({ hidden, onShow }) {
     </p>`;
 }
 
-function List({ filter, onUndo, onShowHidden }) {
+function List({ values, onUndo, onShowHidden }) {
+  const filter = filterOf(values);
   const { data, error, isBusy, more } = usePages((previous, signal) => search(filter, PAGE, previous, signal), NO_RESULT);
   const { data: hasLiveObjects } = useLive(hasKeys(KUBERNETES), []);
   const hasObjects = hasLiveObjects || data.revisions.some((row) => row.is_object);
@@ -197,9 +219,9 @@ function List({ filter, onUndo, onShowHidden }) {
     ${filter.only_deletions && hasObjects && includesObjects && html`<${Incidents} filter=${filter} /><h2>All deletions</h2>`}
     ${data.isStale && html`<${Stale} />`}
     ${!filter.only_deletions && html`
-      <${Deletions} filter=${filter} changes=${data.revisions} onUndo=${onUndo} />`}
+      <${Deletions} values=${values} filter=${filter} changes=${data.revisions} onUndo=${onUndo} />`}
     <${Hidden} hidden=${data.hidden} onShow=${onShowHidden} />
-    <${Rows} label="Changes" rows=${data.revisions} filter=${filter} onUndo=${onUndo}
+    <${Rows} label="Changes" rows=${data.revisions} values=${values} filter=${filter} onUndo=${onUndo}
       empty=${isBusy ? "Searching…" : !error && emptyText(filter, data)} />
     <${Failure} error=${error} />
     <${Coverage} data=${data} isSearching=${isBusy && data.isBackupNext} />
@@ -221,36 +243,43 @@ function filterOf(values) {
     without_routine: !values.routine,
     with_renewals: Boolean(values.routine),
     fold: !values.routine,
+    fold_deletions: true,
   };
 }
 
-/** `rest`: `?deletions` or `?prefix=PREFIX` presets a filter. */
+/** `rest` has the filter: see `parseFilter`. */
 function Search({ rest }) {
-  const preset = { prefix: fromUrl(rest.split("?prefix=")[1] ?? ""), deletions: rest === "?deletions" };
-  const [filter, setFilter] = useState(filterOf(preset));
+  const values = parseFilter(rest);
   const [searches, setSearches] = useState(0);
   const [target, setTarget] = useState(null);
   const refresh = () => setSearches((count) => count + 1);
   const onSubmit = (event) => {
     event.preventDefault();
-    const values = Object.fromEntries(new FormData(event.target));
-    setFilter(filterOf({ ...values, prefix: fromField(values.prefix, preset.prefix) }));
-    refresh();
+    const fields = Object.fromEntries(new FormData(event.target));
+    const link = filterLink({ ...fields, prefix: fromField(fields.prefix, values.prefix) });
+    if (link === filterLink(values)) refresh();
+    else location.replace(link);
   };
   const form = useRef();
+  useLayoutEffect(() => {
+    for (const [name, value] of Object.entries({ ...values, prefix: plain(values.prefix) })) {
+      form.current.elements[name][typeof value === "boolean" ? "checked" : "value"] = value;
+    }
+    setTarget(null);
+  }, [rest]);
   const showHidden = () => {
     form.current.elements.objects.checked = true;
     form.current.elements.routine.checked = true;
     form.current.requestSubmit();
   };
   const checkbox = (name, label) => html`
-    <label class="check"><input type="checkbox" name=${name} defaultChecked=${preset[name]} onChange=${(event) => event.target.form.requestSubmit()} /> ${label}</label>`;
+    <label class="check"><input type="checkbox" name=${name} onChange=${(event) => event.target.form.requestSubmit()} /> ${label}</label>`;
   return html`
     <${Heading} title="Changes" note="Newest first. Expand a change to see its diff and the command that undoes it.">
       <a class="button" href="#/changes/recover">Recover Kubernetes objects</a>
     <//>
     <form ref=${form} class="fields filter" onSubmit=${onSubmit}>
-      <label class="field">Prefix<input name="prefix" class="key" defaultValue=${plain(preset.prefix)} placeholder="all keys" autocomplete="off" spellcheck=${false} /></label>
+      <label class="field">Prefix<input name="prefix" class="key" placeholder="all keys" autocomplete="off" spellcheck=${false} /></label>
       <${ObjectFields} />
       <${TimeField} label="Since" name="since" />
       <${TimeField} label="Until" name="until" />
@@ -259,9 +288,9 @@ function Search({ rest }) {
       ${checkbox("routine", "Include routine writes")}
       <button class="primary">Search</button>
     </form>
-    <${List} key=${searches} filter=${filter} onShowHidden=${showHidden}
-      onUndo=${(row) => setTarget(undoTarget(row, filter))} />
+    <${List} key="${rest} ${searches}" values=${values} onShowHidden=${showHidden}
+      onUndo=${(row) => setTarget(undoTarget(row, filterOf(values)))} />
     ${target && html`<${UndoDialog} key="dialog" target=${target} onWritten=${refresh} onClose=${() => setTarget(null)} />`}`;
 }
 
-export const Changes = ({ rest }) => html`<${rest.startsWith("recover") ? Recover : Search} key=${rest} rest=${rest} />`;
+export const Changes = ({ rest }) => (rest.startsWith("recover") ? html`<${Recover} key=${rest} rest=${rest} />` : html`<${Search} rest=${rest} />`);

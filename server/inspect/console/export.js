@@ -60,12 +60,13 @@ function decodeField(object, name, subject) {
 
 /** Splits puts into requests that a member accepts. */
 function split(puts) {
+  const [importId] = crypto.getRandomValues(new Uint32Array(1));
   const requests = [];
   let freeBytes = 0;
   for (const put of puts) {
     const bytes = JSON.stringify(put).length + 1;
     if (bytes > freeBytes) {
-      requests.push({ puts: [] });
+      requests.push({ puts: [], import_id: importId });
       freeBytes = MAX_PART_BYTES;
     }
     requests.at(-1).puts.push(put);
@@ -85,6 +86,7 @@ export async function readImport(file) {
   if (!Array.isArray(content?.keys)) {
     throw new Error('expected {"keys": [{"key": "…", "value": "…"}]}');
   }
+  if (content.keys.length === 0) throw new Error("the file has no keys");
   const keys = new Set();
   const entries = [];
   for (const [index, entry] of content.keys.entries()) {
@@ -100,6 +102,19 @@ export async function readImport(file) {
   const folder = common.slice(0, common.lastIndexOf("/") + 1);
   const prefix = hasPrefix ? decodeField(content, "prefix", "the file") : folder;
   return { entries, prefix, leasedCount: keys.size - entries.length };
+}
+
+/**
+ * Adds the slash that the user has omitted from the `source` or the `destination` of an import.
+ * A destination such as `prod-` has a separator of its own.
+ */
+export function importPrefixes(entries, source, destination) {
+  if (entries.every(({ key }) => key.startsWith(`${source}/`))) {
+    return { source: destination.endsWith("/") ? `${source}/` : source, destination };
+  }
+  const isFolder = source === "" || source.endsWith("/");
+  const lacksSlash = isFolder && /[a-z\d\x80-\xff]$/i.test(destination);
+  return { source, destination: lacksSlash ? `${destination}/` : destination };
 }
 
 /** The requests that import `entries`, with the prefix `source` replaced by `destination`. */

@@ -3,7 +3,7 @@
 import { call } from "./api.js";
 import { BulkDialog } from "./bulk.js";
 import { fromBase64, toBase64, toUrl } from "./bytes.js";
-import { exportKeys, importRequests, readImport } from "./export.js";
+import { exportKeys, importPrefixes, importRequests, readImport } from "./export.js";
 import { number, plural, size } from "./format.js";
 import {
   attempt, Dialog, Failure, folderLink, Form, keyLink, mayWrite, save, say, Table, Time,
@@ -84,7 +84,7 @@ const deleteOperation = (prefix) => ({
   requests: [{ delete_prefix: toBase64(prefix) }],
 });
 
-function importOperation({ name, entries, leasedCount }, source, destination) {
+function importOperation({ name, entries, leasedCount }, { source, destination }) {
   return {
     title: destination ? `Import ${name} to ${plain(destination)}` : `Import ${name}`,
     note: leasedCount > 0 && `${plural(leasedCount, "key")} had a lease or TTL when exported and will be skipped. Imported keys never expire.`,
@@ -102,7 +102,8 @@ function ImportDialog({ file, folder, onChosen, onClose }) {
   const defaults = { source: file.prefix, destination: isInside ? file.prefix : folder };
   const submit = (values) => {
     const source = fromField(values.source, defaults.source);
-    onChosen(importOperation(file, source, fromField(values.destination, defaults.destination)));
+    const destination = fromField(values.destination, defaults.destination);
+    onChosen(importOperation(file, importPrefixes(file.entries, source, destination)));
     onClose();
   };
   const field = (name, label) => html`
@@ -160,7 +161,7 @@ function ImportButton({ onRead, onError }) {
 function offerAfter({ preview, revision, text }, operation, previous) {
   // The undo of a resumed operation includes its earlier attempts.
   const earlier = previous?.operation === operation ? previous.reverts : [];
-  const reverts = [...earlier, preview.revision];
+  const reverts = [...earlier, ...preview.operations];
   if (earlier.length) return { operation, reverts, text: `${text} Undo includes the earlier steps.`, target: { reverts } };
   return { operation, reverts, text, target: preview.isAtomic ? { revision } : { reverts } };
 }

@@ -1,7 +1,8 @@
 // Undo, as `quoratectl undo` does it. A target has either the `revision` to undo, or in `reverts`
-// the revisions of previews whose steps are reverted, and optionally a `prefix` that limits it.
+// the operations whose steps are reverted, each with the revision at which it was `shown` and its
+// `id`. Optionally, a `prefix` limits it, and `hasHiddenKeys` says that the user may not read all.
 
-import { BulkDialog } from "./bulk.js";
+import { BulkDialog, revertArguments } from "./bulk.js";
 import { prefixRange } from "./bytes.js";
 import { number } from "./format.js";
 import { mayWrite } from "./parts.js";
@@ -9,26 +10,28 @@ import { plain, prefixArguments } from "./text.js";
 import { html, useState } from "./vendor/preact.js";
 
 /** With `keepNewerThan`, the command leaves the keys alone that were written after it. */
-export function undoCommand({ revision, reverts, prefix }, { inSteps, keepNewerThan } = {}) {
+export function undoCommand(target, { inSteps, keepNewerThan, hasHiddenKeys = target.hasHiddenKeys } = {}) {
+  const { revision, reverts, prefix } = target;
   const words = [];
   if (inSteps) words.push("--in-steps");
   if (keepNewerThan) words.push(`--keep-newer=${keepNewerThan}`);
+  if (hasHiddenKeys) words.push("--only-permitted-keys");
   if (prefix) words.push(prefixArguments(prefix));
-  const targets = reverts?.map((shown) => `--revert ${shown}`) ?? [`--revision ${revision}`];
-  return targets.map((target) => ["quoratectl undo", target, ...words].join(" ")).join(" && ");
+  const targets = reverts?.map(revertArguments) ?? [`--revision ${revision}`];
+  return targets.map((flags) => ["quoratectl undo", flags, ...words].join(" ")).join(" && ");
 }
 
 export function UndoDialog({ target, onWritten, onClose }) {
   const { revision, reverts, prefix } = target;
-  const title = reverts ? `Revert the steps after revision ${number(reverts[0])}` : `Undo revision ${number(revision)}`;
-  const range = prefix ? prefixRange(prefix) : {};
+  const title = reverts ? `Revert the steps after revision ${number(reverts[0].shown)}` : `Undo revision ${number(revision)}`;
+  const keys = { ...(prefix && prefixRange(prefix)), only_permitted_keys: true };
   const operation = {
     title: prefix ? `${title} under ${plain(prefix)}` : title,
     action: "Undo",
     verb: "restore",
     pastVerb: "Restored",
     path: "/v3/inspect/undo",
-    requests: reverts?.map((shown) => ({ revert_revision: shown, ...range })) ?? [{ revision, ...range }],
+    requests: reverts?.map(({ shown, id }) => ({ revert_revision: shown, revert_operation_id: id, ...keys })) ?? [{ revision, ...keys }],
     command: (options) => undoCommand(target, options),
   };
   return html`<${BulkDialog} operation=${operation} onWritten=${onWritten} onClose=${onClose} />`;

@@ -381,7 +381,7 @@ def test_an_object_of_kubernetes_is_only_written_with_the_override(page):
     expect(page.get_by_text("This key does not exist.")).to_have_count(0)
     assert read(key) == third
 
-    for new, content in (("/copy/of/object", first), (key + "2", "apiVersion: v1\nkind: ConfigMap\n")):
+    for new, content in (("/registry/copy/of/object", first), (key + "2", "apiVersion: v1\nkind: ConfigMap\n")):
         page.get_by_role("link", name="New key").click()
         page.get_by_label("Key", exact=True).fill(new)
         page.get_by_label("Value").fill(content)
@@ -414,7 +414,8 @@ def test_changes_are_listed_in_pages_and_link_to_their_version(page):
         put("/listed/count", str(number))
     for second in range(3):
         spec = {"holderIdentity": "a", "renewTime": f"2026-01-01T00:00:0{second}.000000Z"}
-        put("/listed/lease", json_object("Lease", "lease", apiVersion="coordination.k8s.io/v1", spec=spec))
+        lease = json_object("Lease", "a", apiVersion="coordination.k8s.io/v1", metadata={"name": "a", "uid": "1"}, spec=spec)
+        put("/listed/coordination.k8s.io/leases/a", lease)
     for replicas in (3, 0):
         put("/listed/web", deployment("web", replicas, "web:1"))
     go(page, "Changes")

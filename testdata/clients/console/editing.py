@@ -167,7 +167,7 @@ def test_an_undo_of_v2_keys_has_steps_and_is_one_row(page):
     dialog = preview_undo(page, revision)
     expect(dialog).to_contain_text("not atomic: v2 watchers need a revision for each of 3 keys")
     revert = dialog.locator("code").last
-    expect(revert).to_have_text(f"quoratectl undo --revert {revision} --in-steps")
+    expect(revert).to_have_text(re.compile(rf"^quoratectl undo --revert {revision} --operation \d+ --in-steps$"))
     dialog.get_by_label("Write in steps").check()
     agree(page, "Undo")
     row = change_rows(page).first
@@ -242,7 +242,7 @@ def test_kubernetes_objects_get_the_recover_command_instead_of_an_undo(page):
 def test_deleting_a_folder_skips_protected_keys_and_offers_the_undo(page):
     put_all(["/mixed/", "/mixed/a", "/mixed/sub/b"])
     put("/mixed/lock", "", lease=call("lease/grant", TTL=600)["ID"])
-    put("/mixed/object", json_object("ConfigMap", "a"))
+    put("/mixed/object", "k8s:enc:aescbc:v1:key:")
     go(page, "Keys")
     open_key(page, "/mixed/")
     names = page.get_by_role("table", name="Folder contents").get_by_role("link")
@@ -272,7 +272,7 @@ def test_an_import_restores_the_exported_bytes_but_no_leased_keys(page):
     page.goto(HOME + "#/keys//bytes/")
     entries = export(page)["keys"]
     delete("/bytes/")
-    dialog = preview_import(page, entries + [{"key": "/bytes/object", "value": json_object("ConfigMap", "a")}])
+    dialog = preview_import(page, entries + [{"key": "/bytes/object", "value": "k8s:enc:aescbc:v1:key:"}])
     for text in ("This will import 3 keys.", "1 key had a lease", "1 key will be skipped"):
         expect(dialog).to_contain_text(text)
     assert count("/bytes/") == 0
@@ -314,7 +314,7 @@ def test_a_folder_lists_values_and_times_in_pages_by_name(page):
     for first in range(0, 250, 50):
         put_all([f"/list/{number:03}" for number in range(first, first + 50)], "x" * first)
     put("/list/001", "x" + "é" * 200)
-    put("/list/002", json_object("Secret", "db", data={"a": "cHJpdmF0"}))
+    put("/list/002", "k8s\0cHJpdmF0")
     page.goto(HOME + "#/keys//list/")
     table = page.get_by_role("table", name="Folder contents")
     expect(table.get_by_role("link")).to_have_text([f"{number:03}" for number in range(100)])
@@ -359,7 +359,7 @@ def test_an_interrupted_undo_in_steps_is_resumed(page):
     expect(dialog).to_contain_text(f"Changed {restored:,} of 5,000 keys.")
     expect(dialog.locator("code")).to_have_text([
         f"quoratectl undo --revision {revision} --in-steps --keep-newer={revision}",
-        f"quoratectl undo --revert {revision} --in-steps"])
+        re.compile(rf"^quoratectl undo --revert {revision} --operation \d+ --in-steps$")])
     put("/large/4999", "newer")
     page.unroute("**/v3/inspect/undo")
     button(dialog, "Preview again").click()
@@ -381,7 +381,7 @@ def test_a_folder_that_was_deleted_in_steps_is_rolled_back(page):
     assert count("/long/") == 0
     put("/long/sub/other", "1")
     button(page, "Undo").click()
-    command = re.compile(r"undo --revert \d+$")
+    command = re.compile(r"undo --revert \d+ --operation \d+$")
     expect(page.locator(".command code").first).to_have_text(command)
     page.get_by_label("Write in steps").check()
     agree(page, "Undo")
@@ -408,7 +408,7 @@ def test_search_finds_substrings_in_pages(page):
 
 def test_search_finds_values_but_not_those_of_secrets(page):
     put("/hosts/a", "é" * 300 + " host=DB7.internal port=1")
-    put("/hosts/secret", json_object("Secret", "db7.internal"))
+    put("/hosts/secret", "k8s\0db7.internal")
     go(page, "Keys")
     results = search(page, "db7.internal")
     expect(results).to_have_text([re.compile("^/hosts/a…é+ host=DB7.internal port=1$")])

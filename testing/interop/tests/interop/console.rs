@@ -66,6 +66,11 @@ fn no_page_misleads_in_any_state_of_the_cluster_or_the_login() -> Result<()> {
     run_pages("states", &members)
 }
 
+#[test]
+fn an_operator_finds_and_reverts_changes_with_a_login() -> Result<()> {
+    run_pages("reverting", &three(&server(), &["--console=write", "--bcrypt-cost=4"]))
+}
+
 /// With `UPDATE=1`, this rewrites the pictures in `docs/guide`.
 #[test]
 fn the_pages_reach_the_states_that_the_guide_pictures() -> Result<()> {
