@@ -363,7 +363,7 @@ fn a_format_that_cannot_hide_a_secret_needs_the_flag() {
 fn a_listing_shows_and_searches_values_except_those_of_kubernetes() {
     let [member] = cluster(&[]);
     let revision = member.put("/a/long", &format!("{}Needle", "x".repeat(1_000)));
-    member.put("/a/secret", r#"{"apiVersion":"v1","kind":"Secret","data":{"a":"needle"}}"#);
+    member.put("/a/secret", "k8s\0needle");
     let mut request = json!({"prefix": base64("/a/"), "with_details": true});
     let details = &member.call("inspect/names", request.clone())["details"];
     assert_eq!(int(&details[0]["revision"]), revision);

@@ -4,6 +4,8 @@
 
 mod busy;
 mod conflicts;
+mod objects;
+mod revert;
 mod v2;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -387,7 +389,7 @@ fn a_large_undo_needs_consent_and_quota_and_resumes_after_a_kill() {
 fn a_bulk_write_skips_locks_and_kubernetes_objects() {
     let [member] = cluster(&[]);
     member.put("/a/plain", "1");
-    member.put("/a/object", r#"{"apiVersion":"v1","kind":"Pod"}"#);
+    member.put("/a/object", "k8s:enc:aescbc:v1:key:");
     member.put_leased("/a/lock", 7, 600);
     member.v2("PUT", "keys/a/ttl", "value=1&ttl=600");
     let keys = ["/a/lock", "/a/new", "/a/object", "/a/plain", "/a/ttl"];
