@@ -59,6 +59,8 @@ pub(crate) struct Coverage {
 #[derive(Default)]
 pub(crate) struct GapTracker {
     coverage: Coverage,
+    /// The full copy that the uploaded log continues.
+    base_copy: Option<Point>,
     /// The last missing entry before the newest full copy.
     older_missing_index: Option<u64>,
     /// The newest full copy when the running search began.
@@ -71,7 +73,8 @@ pub(crate) struct GapTracker {
 
 impl GapTracker {
     /// Takes the result of the last check.
-    pub(crate) fn update(&mut self, coverage: &Coverage) {
+    pub(crate) fn update(&mut self, coverage: &Coverage, base_copy: Option<Point>) {
+        self.base_copy = base_copy;
         if coverage.copies.last() != self.coverage.copies.last() {
             // It is before the newest copy now, until a search says otherwise.
             self.older_missing_index = self.older_missing_index.max(self.coverage.missing_index);
@@ -156,12 +159,25 @@ impl GapTracker {
             ),
             None => "its log has a gap".to_owned(),
         };
-        let description = match self.first_copy_from(first_index) {
-            Some(copy) => format!("{cause}. It is restorable since {copy}"),
-            None => format!("{cause}. It is restorable again after the next full copy"),
-        };
+        let description = format!("{cause}. {}", self.describe_remainder(first_index));
         let noticed_ms = loss.map_or(0, |loss| loss.noticed_ms);
         Some(Gap { id: GapId { first_index, noticed_ms }, description })
+    }
+
+    /// Says what can be restored after a gap.
+    fn describe_remainder(&self, first_index: u64) -> String {
+        if let Some(copy) = self.first_copy_from(first_index) {
+            return format!("It is restorable since {copy}");
+        }
+        // Missing objects have returned, so no full copy is due. A listing cannot show that they
+        // are intact.
+        if let Some(copy) = self.base_copy {
+            return format!(
+                "The log since {copy} is complete again, and `quoratectl backup verify` checks \
+                 its contents"
+            );
+        }
+        "It is restorable again after the next full copy".to_owned()
     }
 
     /// Whether the whole retention period is after a gap. That only hides the gap, so a wrong

@@ -284,7 +284,7 @@ impl BackupWriter {
 
     /// Follows a successful upload. Only a backup with a gap costs these requests.
     fn maybe_list_acknowledgements(&mut self, member: &MemberView<'_>) -> Option<Effect> {
-        self.gaps.update(&self.uploader.coverage);
+        self.gaps.update(&self.uploader.coverage, self.uploader.base_copy());
         self.gaps.gap(member.applied.time, self.config.retention)?;
         let request = self.gaps.list_acknowledgements(member.now, self.config.check_interval.0)?;
         self.state = WriterState::ListingAcknowledgements;

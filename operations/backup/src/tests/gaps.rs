@@ -88,6 +88,23 @@ fn the_gap_of_an_outage_can_be_acknowledged_before_the_next_full_copy() {
 }
 
 #[test]
+fn a_backup_whose_objects_have_returned_does_not_wait_for_a_full_copy() {
+    let source = Source::filled();
+    let mut process = leader().with_object_store();
+    assert_eq!(reported(&mut process, &source), None);
+    let objects = source.store.0.take();
+    process.round(&source, &mut Timeline::new(FIRST));
+    let gap = process.gap().unwrap();
+    assert!(gap.description.ends_with("after the next full copy"), "{gap:?}");
+
+    source.store.0.replace(objects);
+    process.round(&source, &mut Timeline::new(FIRST));
+    let gap = process.gap().unwrap();
+    assert!(gap.description.contains("is complete again"), "{gap:?}");
+    assert_eq!(verify(&source.repository, &mut journal()).unwrap().problems, [""; 0]);
+}
+
+#[test]
 fn a_gap_is_reported_only_within_the_retention_period() {
     // The copy after the gap is 150 ms old.
     for (retention_ms, is_reported) in [(151, true), (150, false)] {
