@@ -1,6 +1,8 @@
 //! Lists and verifies the backups for clients, which need neither the credentials of the repository
 //! nor its key.
 
+use std::time::Duration;
+
 use quorate_api::grpc::status;
 use quorate_backup::{BackupError, Point};
 use quorate_backup_io::{Location, ReserveMemory};
@@ -19,10 +21,21 @@ use crate::handlers::InspectApi;
 /// A trial restore needs as much memory as the member's own state, so requests take turns.
 static TURN: Semaphore = Semaphore::const_new(1);
 
+/// Shorter than the console's own timeout, after which it would blame this member.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(20);
+
 impl InspectApi<'_> {
     /// Answers `BackupPeriods`.
     pub(crate) async fn backup_periods(&self) -> Result<BackupPeriodsResponse, Status> {
-        let listing = self.backups(BackupsRequest::default()).await?;
+        let listing = self.backups(BackupsRequest::default());
+        let Ok(listing) = tokio::time::timeout(LISTING_TIMEOUT, listing).await else {
+            return Err(Status::failed_precondition(format!(
+                "the backup location was not listed within {} s: `quoratectl backup list` waits \
+                 longer",
+                LISTING_TIMEOUT.as_secs()
+            )));
+        };
+        let listing = listing?;
         Ok(BackupPeriodsResponse {
             header: listing.header,
             periods: listing.periods,

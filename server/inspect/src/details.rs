@@ -13,6 +13,7 @@ use quorate_store::{Refusal, Requester, Store, ValueError, Values, prefetch};
 use tonic::Status;
 
 use crate::handlers::InspectApi;
+use crate::text_match::find;
 
 /// The length of an excerpt, and how much of it is before the text that a search has found, in
 /// bytes.
@@ -108,21 +109,12 @@ fn shorten(key: &[u8], mut details: KeyDetails, text: &str) -> Inspected {
         return Inspected { details: KeyDetails { is_object: true, ..details }, is_match: false };
     }
     let found = if text.is_empty() { None } else { find(&value, text) };
-    let start = found.unwrap_or(0).saturating_sub(CONTEXT_BYTES);
+    let start = found.as_ref().map_or(0, |found| found.start.saturating_sub(CONTEXT_BYTES));
+    if let Some(found) = &found {
+        details.match_offset = (found.start - start) as u32;
+        details.match_bytes = (found.end.min(start + EXCERPT_BYTES) - found.start) as u32;
+    }
     details.excerpt_offset = start as u64;
     details.excerpt = Bytes::copy_from_slice(&value[start..value.len().min(start + EXCERPT_BYTES)]);
     Inspected { details, is_match: found.is_some() }
-}
-
-/// The position of a lower-case text in a value, in upper or lower case. It may be a few bytes off
-/// after letters whose two cases differ in length.
-fn find(value: &[u8], text: &str) -> Option<usize> {
-    let mut offset = 0;
-    for chunk in value.utf8_chunks() {
-        if let Some(position) = chunk.valid().to_lowercase().find(text) {
-            return Some(offset + position.min(chunk.valid().len()));
-        }
-        offset += chunk.valid().len() + chunk.invalid().len();
-    }
-    None
 }

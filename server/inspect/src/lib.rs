@@ -28,6 +28,7 @@ mod prefixes;
 mod range_at;
 mod revisions;
 mod search;
+mod text_match;
 mod undo;
 
 use bytes::Bytes;

@@ -9,7 +9,7 @@ use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use quorate_proto::inspect::{RangeAtRequest, RangeAtResponse};
 use quorate_proto::list::limit;
 use quorate_store::tree::View;
-use quorate_store::{Key, KeyRange, ReadError, Requester, Revision, Store};
+use quorate_store::{Key, KeyRange, ReadError, Requester, Revision, Store, UnixMs};
 use tonic::Status;
 
 use crate::backup_search::SearchError;
@@ -21,10 +21,17 @@ const MEMORY_FACTOR: u64 = 2;
 /// The number of keys whose expiry is examined, unless the range has a limit.
 const EXPIRY_LIMIT: usize = 10_000;
 
+/// A key that a v2 TTL ends.
+struct ExpiringKey {
+    key: Key,
+    /// `None` if only a directory above it has a TTL.
+    expiration: Option<UnixMs>,
+}
+
 /// What one step under the store's lock has found.
 #[derive(Default)]
 struct ExpiryStep {
-    expiring_keys: Vec<Key>,
+    expiring_keys: Vec<ExpiringKey>,
     live_keys: usize,
     /// `None` at the end of the range.
     last_key: Option<Key>,
@@ -42,8 +49,9 @@ impl ExpiryStep {
             step.last_key = Some(key.clone());
             let Some(version) = version else { continue };
             step.live_keys += 1;
-            if version.expiry().deadline().is_some() || view.expires_with_directory(key) {
-                step.expiring_keys.push(key.clone());
+            let expiration = version.expiry().deadline().map(|deadline| deadline.expiration);
+            if expiration.is_some() || view.expires_with_directory(key) {
+                step.expiring_keys.push(ExpiringKey { key: key.clone(), expiration });
             }
         }
         step
@@ -62,7 +70,11 @@ impl InspectApi<'_> {
         let range = request.range.unwrap_or_default();
         let keys = KeyRange::from_wire(range.key.clone(), range.range_end.clone());
         let keys = keys.map_err(status::refused)?;
-        self.api.linearize().await?;
+        let latest = self.api.view(Store::revision).await.to_wire();
+        let is_applied = request.at.is_some_and(|at| (1..=latest).contains(&at.revision));
+        if !(range.serializable && is_applied) {
+            self.api.linearize().await?;
+        }
         self.api.permit_read(requester, &keys).await?;
         let header = self.api.latest_header();
         if let Past::InStore(revision) = self.find(moment).await? {
@@ -70,7 +82,10 @@ impl InspectApi<'_> {
                 RangeAtResponse { header, revision: revision.to_wire(), ..Default::default() };
             if request.with_expiring_keys {
                 let limit = limit(range.limit, EXPIRY_LIMIT);
-                response.expiring_keys = self.expiring_keys(keys, revision, limit).await?;
+                for entry in self.expiring_keys(keys, revision, limit).await? {
+                    response.expiring_keys.push(Bytes::copy_from_slice(&entry.key));
+                    response.expirations.push(entry.expiration.map_or(0, |time| time.0));
+                }
             }
             return Ok(framed(&response));
         }
@@ -97,7 +112,7 @@ impl InspectApi<'_> {
         mut rest: KeyRange,
         revision: Revision,
         mut limit: usize,
-    ) -> Result<Vec<Bytes>, Status> {
+    ) -> Result<Vec<ExpiringKey>, Status> {
         let pinned = self.api.node.reader().pin(revision.to_wire()).await;
         let (pinned, _) = pinned.map_err(status::refused)?;
         let mut keys = Vec::new();
@@ -108,11 +123,11 @@ impl InspectApi<'_> {
             });
             let step = step.await.map_err(status::read)?;
             let Some(last) = step.last_key else { break };
-            bytes += step.expiring_keys.iter().map(|key| key.len() as u64).sum::<u64>();
+            bytes += step.expiring_keys.iter().map(|entry| entry.key.len() as u64).sum::<u64>();
             if bytes > self.memory_bytes / MEMORY_FACTOR {
                 return Err(Status::resource_exhausted("the keys are too long: set a lower limit"));
             }
-            keys.extend(step.expiring_keys.iter().map(|key| Bytes::copy_from_slice(key)));
+            keys.extend(step.expiring_keys);
             rest = rest.after(&last);
             limit -= step.live_keys;
         }

@@ -43,6 +43,11 @@ fn neither_a_revert_nor_an_export_makes_a_key_with_a_ttl_permanent() {
     };
     assert_eq!(expiring(0), json!([base64("/app/dir/b"), base64("/app/lock")]));
     assert_eq!(expiring(2), json!([base64("/app/dir/b")]));
+    // Its editor makes this one.
+    let range = json!({"key": base64("/app/"), "range_end": base64("/app0"), "serializable": true});
+    let request = json!({"range": range, "at": {"revision": shown}, "with_expiring_keys": true});
+    let expirations = &member.call("inspect/range-at", request)["expirations"];
+    assert!(expirations[0] == "0" && expirations[1] != "0", "{expirations}");
 
     let flags = "--yes --in-steps --with-leased-keys";
     ctl(&member, &format!("undo --prefix /app/ --to {empty} {flags}")).success();
