@@ -25,16 +25,24 @@ async function download(signal, onProgress) {
 }
 
 /** A sentence about the continuous backup, which only the leader writes. */
-function summary({ members, isPartial }) {
+function summary({ members, isPartial, isCurrent }) {
   if (isPartial) return "Sign in with the root role to see the backup status.";
+  if (!isCurrent) return "Status unavailable: the cluster has not reported it recently.";
   const leader = members.find((member) => member.is_leader);
   if (!leader?.status) return "Status unavailable: the leader writes the backup, and no leader is responding.";
   const { backup, clock } = leader.status;
   if (!backup) return "Continuous backup is off. To enable it, start every member with --backup-to.";
-  const target = `${nameOf(leader)} is backing up to ${backup.url} (${backup.is_encrypted ? "" : "not "}encrypted).`;
-  if (!Number(backup.complete_at ?? 0)) return `${target} The backup is not complete yet.`;
+  const location = `${backup.url} (${backup.is_encrypted ? "" : "not "}encrypted)`;
+  const target = backup.error ? `The backup to ${location} is failing.` : `${nameOf(leader)} is backing up to ${location}.`;
+  if (!Number(backup.complete_at ?? 0)) return `${target} ${nameOf(leader)} has not confirmed a complete backup yet.`;
   const age = duration((Number(clock) - Number(backup.complete_at)) / 1000);
   return `${target} Last successful upload: ${age} ago, up to revision ${backup.revision}.`;
+}
+
+/** Changes when the backup fails, resumes or gets a full copy. Its windows then change, too. */
+function milestoneOf({ members }) {
+  const backup = members.find((member) => member.is_leader)?.status?.backup;
+  return `${Boolean(backup?.error)} ${backup?.copied_at}`;
 }
 
 const PERIOD_COLUMNS = [
@@ -44,17 +52,18 @@ const PERIOD_COLUMNS = [
   { name: "Revisions", cell: (period) => `${number(period.first_revision)} to ${number(period.last_revision)}`, kind: "number" },
 ];
 
-function Periods() {
-  const { data, error } = useLive((signal) => call("/v3/inspect/backup/periods", {}, signal), [], EVERY);
+function Periods({ milestone }) {
+  const { data, error } = useLive((signal) => call("/v3/inspect/backup/periods", {}, signal), [milestone], EVERY);
   const { periods = [], copies = [] } = data ?? {};
   const newest = copies.at(-1);
   return html`
     <h2>Restore windows</h2>
     <${Failure} error=${error} />
-    ${data && html`<${Table} label="Restore windows" columns=${PERIOD_COLUMNS} rows=${periods.toReversed()} empty="None yet. The first full copy has not finished." />`}
+    ${!data && !error && html`<p class="quiet" role="status">Listing the backup…</p>`}
+    ${data && html`<${Table} label="Restore windows" columns=${PERIOD_COLUMNS} rows=${periods.toReversed()} empty="None. The backup location has no full copy of this cluster." />`}
     ${newest && html`
       <p class="facts-line">
-        <span>You can restore to any revision within a window${periods.length > 1 ? ", but not between windows" : ""}.</span>
+        ${!error && html`<span>You can restore to any revision within a window${periods.length > 1 ? ", but not between windows" : ""}.</span>`}
         <span>${copies.length > 1 ? `Latest of ${number(copies.length)} full copies` : "Full copy"}: ${date(newest.taken_at)}, ${size(newest.bytes)}</span>
       </p>`}`;
 }
@@ -89,7 +98,7 @@ export function Backup() {
     <section>
       <h2>Continuous backup</h2>
       <p>${known.members && summary(known)}</p>
-      ${self(known)?.status?.backup && html`<${Periods} />`}
+      ${self(known)?.status?.backup && html`<${Periods} milestone=${milestoneOf(known)} />`}
       <h2>Restore a snapshot</h2>
       <p>The command below creates a single-member cluster. Run the command on one machine only; each further machine would become a separate cluster. To restore a larger cluster, see "All members are lost" in the troubleshooting guide.</p>
       <pre class="value">quorate restore --from ${saved?.name ?? "FILE"} --data-dir DIR</pre>

@@ -31,7 +31,7 @@ async function loadPage(prefix, from, signal) {
     const isFolder = name.endsWith("/") && name !== prefix;
     return { name, isFolder, details: isFolder ? {} : details[index] };
   });
-  return { rows, next };
+  return { rows, from, next };
 }
 
 function columns(prefix, usage) {
@@ -62,7 +62,9 @@ function Contents({ prefix, usage, version }) {
   // Where each page after the first begins, up to the one that is shown.
   const [starts, setStarts] = useState([]);
   const from = starts.at(-1);
-  const { data, error } = useLive((signal) => loadPage(prefix, from, signal), [from, version]);
+  const { data: loaded, error } = useLive((signal) => loadPage(prefix, from, signal), [from, version]);
+  // The previous page is still loaded for a moment after a click.
+  const data = loaded?.from === from ? loaded : null;
   const next = () => setStarts([...starts, data.next]);
   return html`
     <${Failure} error=${error} />

@@ -2,13 +2,13 @@
 
 import { call } from "./api.js";
 import { fromBase64, toBase64, toText } from "./bytes.js";
-import { swap } from "./editor.js";
-import { number, size } from "./format.js";
+import { id, number, size } from "./format.js";
 import { confirmBypass, hasObject, recoverLink } from "./kubernetes.js";
-import { attempt, Failure, keyLink, mayWrite, say, Time } from "./parts.js";
+import { attempt, confirm, Failure, keyLink, mayWrite, say, Time } from "./parts.js";
+import { expires, expiryText, swap } from "./row.js";
 import { BackupProblems, queueBackupSearch, Searching } from "./search.js";
 import { useLive, usePages } from "./state.js";
-import { Lines } from "./text.js";
+import { Lines, plain } from "./text.js";
 import { Comparison, Value } from "./value.js";
 import { html, useEffect, useMemo, useState } from "./vendor/preact.js";
 
@@ -92,19 +92,19 @@ async function* findFirst(name, linked, signal) {
   if (!hasValue) yield* findOlder(name, newest, signal);
 }
 
-/** The writes since a history was read; null if they do not fit into a page. */
+/** The `writes` since a history was read; null if they do not fit into a page. */
 function useNewerWrites(name, { revision, isOlder }, current) {
   const load = async (signal) => {
     if (!revision) return null;
     const page = await readWrites(name, { since: { revision: Number(revision) + 1 } }, signal);
     return { writes: page.next_revision || page.gaps ? null : writesOf(page) };
   };
-  const { data, reload } = useLive((signal) => !isOlder && load(signal), [revision]);
+  const { data, error, reload } = useLive((signal) => !isOlder && load(signal), [revision]);
   useEffect(() => {
     reload();
   }, [current?.mod_revision]);
-  if (isOlder) return null;
-  return data ? data.writes : [];
+  if (isOlder) return { writes: null };
+  return { writes: data ? data.writes : [], error };
 }
 
 /** The top-level fields in which two JSON objects differ. Empty for other values. */
@@ -123,6 +123,7 @@ function summary(version) {
   const older = version.before;
   if (version.is_deletion) return "deleted";
   if (!older) return version.version === "1" ? "created" : size(version.value.length);
+  if (older.value === version.value) return older.lease === version.lease ? "same value" : "lease changed";
   const fields = version.summary || changedFields(older.value, version.value);
   if (fields) return fields;
   const grown = version.value.length - older.value.length;
@@ -148,24 +149,30 @@ async function undelete(name, version, isObject) {
   if (!response.is_done) throw new Error(`nothing was written: ${reason}.`);
 }
 
-/** Refuses to overwrite a key that may be a lock, as `undo` does. */
-async function checkNotLeased(name, version, current) {
-  // Only the member knows v2 TTLs.
-  const range = { key: toBase64(name), count_only: true };
-  const { header: { revision } } = await call("/v3/kv/range", range);
-  const { expiring_keys: expiring } = await call("/v3/inspect/range-at", { range, at: { revision }, with_expiring_keys: true });
-  // The old version may be compacted. Its value is then only written to a permanent key.
+const LEASED = "nothing was written: this version had a lease or TTL that the key no longer has, and may be a lock. Use `quoratectl undo --with-leased-keys`.";
+
+/**
+ * Returns whether to write the value of `version`. The key keeps its expiry, so the value of an
+ * earlier holder of a lock is refused, as `undo` refuses it.
+ */
+async function confirmExpiry(name, version, current) {
+  if (version.lease && version.lease !== current.lease) throw new Error(LEASED);
+  if (expires(current)) {
+    const text = `Only the value changes: the key still expires ${expiryText(current)}. If the key is a lock, its holder may lose it.`;
+    return confirm(`Restore ${plain(name)} to revision ${number(version.revision)}?`, text, "Restore value");
+  }
+  // Only the member knows whether the version had a v2 TTL. If the version is compacted, its value
+  // is written to this permanent key.
   const preview = await call("/v3/inspect/undo", undoRequest(name, version)).catch((error) => {
     if (error.status !== 400) throw error;
     return {};
   });
-  if (expiring || preview.keys?.[0]?.left_out || [version, current].some(({ lease = "0" }) => lease !== "0")) {
-    throw new Error("nothing was written: the key has or had a lease or TTL and may be a lock. Use `quoratectl undo --with-leased-keys`.");
-  }
+  if (preview.keys?.[0]?.left_out) throw new Error(LEASED);
+  return true;
 }
 
 async function restore(name, version, current, onChanged) {
-  if (current) await checkNotLeased(name, version, current);
+  if (current && !(await confirmExpiry(name, version, current))) return;
   const isObject = await hasObject(name, version.value, current?.value);
   if (isObject && !(await confirmBypass("restore", recoverLink(name, version.revision)))) return;
   if (!current) {
@@ -191,13 +198,13 @@ function Versions({ name, linked, current, onChanged, reset }) {
   const search = (history, signal) =>
     (history.next ? findOlder(name, history, signal) : findFirst(name, linked, signal));
   const { data, error, isBusy, more } = usePages(search, NO_HISTORY);
-  const newerWrites = useNewerWrites(name, data, current);
+  const { writes: newerWrites, error: newerError } = useNewerWrites(name, data, current);
   const versions = [...(newerWrites ?? []), ...versionsOf(data)];
   const moreLabel = data.isBackupNext ? "Search backup" : "Older versions";
   const moreButton = data.next && html`
     <button disabled=${isBusy} onClick=${more}>${isBusy ? "Searching…" : moreLabel}</button>`;
   const problems = html`
-    <${Failure} error=${error} /><${BackupProblems} problems=${data.problems} />`;
+    <${Failure} error=${error ?? newerError} /><${BackupProblems} problems=${data.problems} />`;
   if (!versions.length) {
     if (isBusy) return data.isBackupNext && html`<${Searching} />`;
     if (error) return html`${problems}<p><button onClick=${more}>Retry</button></p>`;
@@ -247,6 +254,8 @@ function Versions({ name, linked, current, onChanged, reset }) {
     </div>`;
 }
 
+const leaseName = ({ lease }) => (lease ? id(lease) : "none");
+
 function Version({ name, version, isWhole }) {
   const { before } = version;
   if (version.is_deletion) return html`<p class="empty">The key was deleted at this revision.</p>`;
@@ -257,5 +266,7 @@ function Version({ name, version, isWhole }) {
       <p class="notice">The previous version has been compacted. Showing the full value.</p>
       <${Value} name=${name} bytes=${version.value} revision=${version.revision} />`;
   }
-  return html`<${Comparison} name=${name} older=${older} newer=${version.value} revision=${version.revision} />`;
+  return html`
+    ${before && before.lease !== version.lease && html`<p class="notice">Lease: ${leaseName(before)} → ${leaseName(version)}.</p>`}
+    <${Comparison} name=${name} older=${older} newer=${version.value} revision=${version.revision} />`;
 }

@@ -1,24 +1,23 @@
 // One key: its value, its history, and what can be done with it.
 
 import { call } from "./api.js";
-import { fromBase64, toBase64 } from "./bytes.js";
+import { toBase64 } from "./bytes.js";
 import { Editor } from "./editor.js";
 import { duration, id, number, size } from "./format.js";
 import { History } from "./history.js";
 import { confirmBypass, hasObject, recoverLink } from "./kubernetes.js";
 import { attempt, confirm, Failure, keyLink, mayWrite, say } from "./parts.js";
+import { expires, expiryText, readRow } from "./row.js";
 import { useLive } from "./state.js";
 import { Bytes, plain } from "./text.js";
 import { UndoOffer } from "./undo.js";
 import { isEditable, Value } from "./value.js";
-import { html, useState } from "./vendor/preact.js";
+import { html, useEffect, useState } from "./vendor/preact.js";
 
 /** Reads a key. `null` if it does not exist. */
 export async function read(name, signal) {
-  const { kvs } = await call("/v3/kv/range", { key: toBase64(name), serializable: true }, signal);
-  if (!kvs) return { row: null };
-  const row = { ...kvs[0], value: fromBase64(kvs[0].value) };
-  const lease = row.lease && (await call("/v3/lease/timetolive", { ID: row.lease }, signal));
+  const row = await readRow(name, signal);
+  const lease = row?.lease && (await call("/v3/lease/timetolive", { ID: row.lease }, signal));
   return { row, lease };
 }
 
@@ -36,10 +35,13 @@ const Facts = ({ row, lease }) => html`
         <dt>Expires</dt>
         <dd>in ${duration(lease.TTL)} (<a href="#/leases/${id(row.lease)}">lease ${id(row.lease)}</a>)</dd>
       </div>`}
+    ${!lease && expires(row) && html`<div><dt>Expires</dt><dd>${expiryText(row)}</dd></div>`}
   </dl>`;
 
 async function remove(name, row, onDeleted) {
-  const question = "You can restore the key from the History tab until its history is compacted.";
+  const question = expires(row)
+    ? `This key expires ${expiryText(row)}, and may be a lock. The console cannot restore it.`
+    : "You can restore the key from the History tab until its history is compacted.";
   const isConfirmed = (await hasObject(name, row.value)) ? confirmBypass("delete", recoverLink(name, row.mod_revision)) : confirm(`Delete ${plain(name)}?`, question, "Delete");
   if (!(await isConfirmed)) return;
   const { succeeded, header } = await call("/v3/kv/txn", {
@@ -55,6 +57,8 @@ export function Key({ name, view, onChanged }) {
   const { data, error, reload } = useLive((signal) => read(name, signal), [name], 2);
   const [edited, setEdited] = useState(null);
   const [deletedAt, setDeletedAt] = useState(null);
+  // The address only changes once the user has agreed to discard the edit.
+  useEffect(() => setEdited(null), [view]);
   const changed = () => {
     setDeletedAt(null);
     setEdited(null);
@@ -65,7 +69,7 @@ export function Key({ name, view, onChanged }) {
     changed();
     setDeletedAt(revision);
   };
-  if (!data) return html`<${Title} name=${name} /><${Failure} error=${error} />`;
+  if (!data) return html`<${Title} name=${name} /><${Failure} error=${error} />${!error && html`<p class="quiet">Loading…</p>`}`;
   const { row, lease } = data;
   const [tabName, linked] = view?.split("=") ?? [];
   const isHistory = tabName === "history" || !row;

@@ -1,12 +1,13 @@
 // The Keys page: the tree or the search results, and the key or folder that is selected.
 
-import { fromText, fromUrl } from "./bytes.js";
+import { call } from "./api.js";
+import { fromText, fromUrl, toBase64 } from "./bytes.js";
 import { NewKey } from "./editor.js";
 import { Folder } from "./folder.js";
 import { readWrites } from "./history.js";
 import { Key } from "./key.js";
 import { Matches } from "./matches.js";
-import { folderLink, Heading, keyLink, mayWrite } from "./parts.js";
+import { attempt, folderLink, Heading, keyLink, mayWrite } from "./parts.js";
 import { plain } from "./text.js";
 import { Tree } from "./tree.js";
 import { html, useEffect, useRef, useState } from "./vendor/preact.js";
@@ -28,18 +29,25 @@ function Results({ text, selected, version }) {
     <//>`;
 }
 
-async function hasHistory(name) {
-  const page = await readWrites(name, { limit: 1 }).catch(() => ({}));
-  return Boolean(page.revisions || page.compacted_version);
+/** Whether a folder has keys, or a key has a history. */
+async function isKnown(name) {
+  try {
+    if (name.endsWith("/")) return Boolean((await call("/v3/inspect/names", { prefix: toBase64(name), limit: 1 })).names);
+    const page = await readWrites(name, { limit: 1 });
+    return Boolean(page.revisions || page.compacted_version);
+  } catch (error) {
+    if (error.status !== 403) throw error;
+    return false;
+  }
 }
 
-/** Opens the folder or key of this name. A word that names no key only shows its matches. */
-async function openName(name) {
-  if (name.endsWith("/")) {
-    location.hash = folderLink(name);
+/** Opens the folder or key of this name. Any other text, such as a value, only shows its matches. */
+async function openName(text) {
+  for (const name of new Set([text, text.trim()].filter(Boolean).map(fromText))) {
+    if (!(await isKnown(name))) continue;
+    location.hash = name.endsWith("/") ? folderLink(name) : keyLink(name);
     return;
   }
-  if (name.startsWith("/") || (await hasHistory(name))) location.hash = keyLink(name);
 }
 
 export function Keys({ rest }) {
@@ -56,12 +64,12 @@ export function Keys({ rest }) {
   }, [view]);
   const changed = () => setVersion((old) => old + 1);
   useEffect(() => {
-    const timer = setTimeout(() => setPrefix(fromText(typed)), 150);
+    const timer = setTimeout(() => setPrefix(fromText(typed.trim())), 150);
     return () => clearTimeout(timer);
   }, [typed]);
   const onSubmit = (event) => {
     event.preventDefault();
-    if (typed) openName(fromText(typed));
+    attempt(() => openName(typed));
   };
   return html`
     <div class=${selected !== null || isNew ? "keys selected" : "keys"}>
@@ -80,7 +88,7 @@ export function Keys({ rest }) {
       </section>
       <section class="detail" aria-label="Selected key">
         <h1 class="back"><a href="#/keys/">All keys</a></h1>
-        ${isNew && html`<${NewKey} prefix=${plain(fromUrl(path) || prefix)} onSaved=${changed} />`}
+        ${isNew && html`<${NewKey} key=${path} prefix=${plain(fromUrl(path) || prefix)} onSaved=${changed} />`}
         ${isFolder && html`<${Folder} key="folder ${selected}" prefix=${selected} version=${version} onChanged=${changed} />`}
         ${!isFolder && selected !== null && html`<${Key} key=${selected} name=${selected} view=${view} onChanged=${changed} />`}
         ${!isNew && selected === null && html`<p class="empty">Select a key to see its value and history, or a folder to see its keys.</p>`}

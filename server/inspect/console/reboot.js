@@ -3,12 +3,12 @@
 
 import { call } from "./api.js";
 import { fromBase64, fromText, prefixEnd, toBase64, toText } from "./bytes.js";
-import { swap } from "./editor.js";
 import { plural } from "./format.js";
 import { attempt, confirm, Failure, Form, Heading, KeyLink, mayWrite, say, Time } from "./parts.js";
+import { swap } from "./row.js";
 import { useLive } from "./state.js";
 import { Lines } from "./text.js";
-import { html } from "./vendor/preact.js";
+import { html, useState } from "./vendor/preact.js";
 
 /** Anyone who may write the key can write any number of places. */
 const MAX_PLACES = 1000;
@@ -26,10 +26,11 @@ function groupOf(key) {
 
 function parse(value) {
   try {
-    const { semaphore, max, holders: listed, since } = JSON.parse(toText(value));
+    const document = JSON.parse(toText(value));
+    const { semaphore, max, holders: listed, since } = document;
     const holders = listed ?? [];
     const isValid = Number.isInteger(max) && semaphore === max - holders.length && holders.every((one) => typeof one === "string");
-    return isValid ? { max, holders, since: since ?? {} } : null;
+    return isValid ? { ...document, holders, since: since ?? {} } : null;
   } catch {
     return null;
   }
@@ -43,22 +44,40 @@ async function load(signal) {
 }
 
 /** Writes the changed document, unless somebody else changed it meanwhile. */
-async function write({ key, mod_revision: revision }, { max, holders, since }, reload) {
-  const document = { semaphore: max - holders.length, max, holders: holders.length ? holders : null, since };
+async function write({ key, mod_revision: revision }, changed, reload) {
+  const { max, holders } = changed;
+  const document = { ...changed, semaphore: max - holders.length, holders: holders.length ? holders : null };
   if (await swap(key, fromText(JSON.stringify(document)), revision)) {
     reload();
     throw new Error("another client changed the reboot lock. Try again.");
   }
   say("Saved.");
-  reload();
+  await reload();
 }
 
 async function free(row, document, holder, reload) {
   const text = "Only do this if the machine is back up or permanently gone. Otherwise, too "
     + "many machines could be down at once.";
-  if (!(await confirm(`Release the slot held by ${holder}?`, text, "Release slot"))) return;
+  if (!(await confirm(`Release the slot held by ${holder} in "${groupOf(row.key)}"?`, text, "Release slot"))) return;
   const { [holder]: _, ...since } = document.since;
   await write(row, { ...document, since, holders: document.holders.filter((one) => one !== holder) }, reload);
+}
+
+/** The field follows the stored maximum until the user types another. */
+function MaxForm({ max, onSave }) {
+  const [typed, setTyped] = useState(null);
+  const submit = async (values) => {
+    await onSave(Number(values.max));
+    setTyped(null);
+  };
+  return html`
+    <${Form} submit=${submit} action="Save">
+      <label class="field">Max concurrent reboots
+        <input name="max" type="number" min="0" max=${MAX_PLACES} value=${typed ?? max} required
+          onInput=${(event) => setTyped(event.target.value)} />
+      </label>
+      ${typed !== null && html`<p class="quiet">Currently ${max}.</p>`}
+    <//>`;
 }
 
 function Group({ row, reload }) {
@@ -73,7 +92,7 @@ function Group({ row, reload }) {
   const { max, holders, since } = document;
   const count = Math.max(max, holders.length);
   const places = Array.from({ length: Math.min(count, MAX_PLACES) }, (_, at) => holders[at] ?? null);
-  const setMax = ({ max: text }) => write(row, { ...document, max: Number(text) }, reload);
+  const setMax = (newMax) => write(row, { ...document, max: newMax }, reload);
   return html`
     <section>
       <h2><${Lines} text=${groupOf(row.key)} /></h2>
@@ -86,10 +105,7 @@ function Group({ row, reload }) {
           </li>`))}
       </ol>
       ${count > MAX_PLACES && html`<p class="quiet">Showing ${MAX_PLACES} of ${plural(count, "slot")}.</p>`}
-      ${mayWrite && html`
-        <${Form} submit=${setMax} action="Save">
-          <label class="field">Max concurrent reboots<input name="max" type="number" min="0" max="1000" defaultValue=${max} required /></label>
-        <//>`}
+      ${mayWrite && html`<${MaxForm} max=${max} onSave=${setMax} />`}
     </section>`;
 }
 
@@ -99,6 +115,7 @@ export function Reboot() {
   return html`
     <${Heading} title="Reboot lock" note=${data?.length > 0 && `${plural(rebooting, "reboot slot")} in use.`} />
     <${Failure} error=${error} />
+    ${!data && !error && html`<p class="quiet">Loading…</p>`}
     ${data && !data.length && html`
       <p class="empty">No machine has used the reboot lock yet. The lock limits how many machines reboot at the same time. To get started:</p>
       <pre class="value">quoratectl reboot-lock set-max 3${"\n"}quoratectl reboot-lock run -- systemctl reboot</pre>`}

@@ -42,18 +42,19 @@ export function Bytes({ bytes }) {
 
 /**
  * The excerpt of a `KeyDetails`, with an ellipsis where it is cut. `Content` shows its `bytes`, and
- * gets the other properties.
+ * gets the `start` and `length` of the text that a search has found in them.
  */
-export function Excerpt({ details, Content = Bytes, ...props }) {
+export function Excerpt({ details, Content = Bytes }) {
   const { excerpt, excerpt_offset: offset = 0, value_bytes: length = 0 } = details;
   let bytes = fromBase64(excerpt);
   const isCut = Number(offset) + bytes.length < Number(length);
   // Either end may be within a character.
-  if (offset > 0) bytes = bytes.replace(/^[\x80-\xbf]{1,3}/, "");
+  const skipped = offset > 0 ? bytes.match(/^[\x80-\xbf]{0,3}/)[0].length : 0;
+  bytes = bytes.slice(skipped);
   if (isCut) bytes = bytes.replace(/[\xc2-\xf4][\x80-\xbf]{0,3}$/, "");
   return html`
     <span class="excerpt key">
-      ${offset > 0 && "…"}<${Content} bytes=${bytes} ...${props} />${isCut && "…"}
+      ${offset > 0 && "…"}<${Content} bytes=${bytes} start=${(details.match_offset ?? 0) - skipped} length=${details.match_bytes} />${isCut && "…"}
     </span>`;
 }
 

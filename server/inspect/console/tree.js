@@ -146,7 +146,7 @@ function Count({ prefix, version }) {
   useEffect(() => {
     const abort = new AbortController();
     const range = { key: toBase64(prefix), range_end: toBase64(prefixEnd(prefix)), count_only: true, serializable: true };
-    call("/v3/kv/range", range, abort.signal).then(({ count: found }) => setCount(found ?? 0), () => {});
+    call("/v3/kv/range", range, abort.signal).then(({ count: found }) => setCount(found ?? 0), () => abort.signal.aborted || setCount(null));
     return () => abort.abort();
   }, [prefix, version]);
   return count !== null && html`<span class="count">${number(count)}</span>`;

@@ -4,14 +4,14 @@
 // fields and repeated names stay as they are.
 
 import { toArray, toText } from "./bytes.js";
-import { Difference, FieldDifferences } from "./diff.js";
+import { ByteDifference, Difference, FieldDifferences } from "./diff.js";
 import { size } from "./format.js";
 import { useDecoded, ViewOptions } from "./kubernetes.js";
 import { Failure, save } from "./parts.js";
 import { Lines } from "./text.js";
 import { html, useMemo, useState } from "./vendor/preact.js";
 
-const TOKEN = /"(?:[^"\\]|\\.)*"|[{}[\],:]|[^\s{}[\],:"]+/g;
+const TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|[{}[\],:]|[^\s{}[\],:"]+/g;
 const YAML_LINE = /^(\s*(?:- +)*)([\w"'./-][^:#]*)(:)(?=\s|$)|(#.*)$/;
 const PLAIN_YAML = /^(?!(?:true|false|null|yes|no|on|off|y|n)$)[a-z_/][\w./@-]*$/i;
 /**
@@ -27,9 +27,13 @@ const MAX_HEX_BYTES = 16_384;
 const MAX_LINES = 5_000;
 const MAX_LINE = 1_000;
 
+const VIEW_LIMITS = { length: MAX_LENGTH, tokens: MAX_TOKENS };
+/** A diff renders only the changed lines, so it can format much more. */
+const DIFF_LIMITS = { length: 2_000_000, tokens: 500_000 };
+
 /** Returns the tokens of JSON, or null if the text is not JSON, or more than can be formatted. */
-function tokensOf(text) {
-  if (text.length > MAX_LENGTH || !/^\s*[[{]/.test(text)) return null;
+function tokensOf(text, limits = VIEW_LIMITS) {
+  if (text.length > limits.length || !/^\s*[[{]/.test(text)) return null;
   try {
     JSON.parse(text);
   } catch {
@@ -42,7 +46,7 @@ function tokensOf(text) {
     if (token === "}" || token === "]") depth -= 1;
     return depth > MAX_DEPTH;
   });
-  return isDeep || tokens.length > MAX_TOKENS ? null : tokens;
+  return isDeep || tokens.length > limits.tokens ? null : tokens;
 }
 
 function kindOf(token, next) {
@@ -73,8 +77,8 @@ function jsonParts(tokens) {
 }
 
 /** Returns formatted JSON, or null if it is too large or too deeply nested. */
-export function formatJson(text) {
-  const tokens = tokensOf(text);
+export function formatJson(text, limits = VIEW_LIMITS) {
+  const tokens = tokensOf(text, limits);
   return tokens && jsonParts(tokens).map(([part]) => part).join("");
 }
 
@@ -141,32 +145,34 @@ function hexDump(bytes) {
   return lines.join("\n");
 }
 
+const hasControls = (text) => /[\0-\x08\x0e-\x1f]/.test(text);
+
 /** The formats in which a value can be shown, the best one first. */
 export function formats(bytes) {
   const text = toText(bytes);
-  if (text === null || /[\0-\x08\x0e-\x1f]/.test(text)) return text === null ? ["Hex"] : ["Hex", "Text"];
+  if (text === null || hasControls(text)) return text === null ? ["Hex"] : ["Hex", "Text"];
   if (tokensOf(text)) return ["JSON", "YAML", "Text", "Hex"];
   return /^[\w-]+:( |\n)/m.test(text) && text.includes("\n") ? ["YAML", "Text", "Hex"] : ["Text", "Hex"];
 }
 
-/** The value as lines that can be compared. */
-function comparable(bytes, isFormatted) {
-  const text = toText(bytes);
-  if (text === null) return hexDump(bytes);
-  return isFormatted ? formatJson(text) : text;
+/** Both values as texts to compare; null if one of them is binary. */
+function comparable(older, newer) {
+  const texts = [older, newer].map(toText);
+  if (texts.some((text) => text === null || hasControls(text))) return null;
+  const formatted = texts.map((text) => text && formatJson(text, DIFF_LIMITS));
+  // Formatted JSON differs in every line from a text that is not formatted.
+  if (formatted.includes(null)) return { texts };
+  const isWhitespace = older !== newer && formatted[0] === formatted[1];
+  return { texts: isWhitespace ? texts : formatted, isWhitespace };
 }
 
 function TextComparison({ older, newer }) {
-  const texts = useMemo(() => {
-    // Formatted JSON differs in every line from JSON that is too large to format it.
-    const isFormatted = [older, newer].every((bytes) => !bytes || formats(bytes)[0] === "JSON");
-    return [older, newer].map((bytes) => (bytes ? comparable(bytes, isFormatted) : ""));
-  }, [older, newer]);
-  if (older !== newer && texts[0] === texts[1]) {
-    const text = toText(newer) === null ? `The first ${size(MAX_HEX_BYTES)} of both versions are identical.` : "Only whitespace changed.";
-    return html`<p class="empty">${text}</p>`;
-  }
-  return html`<${Difference} older=${texts[0]} newer=${texts[1]} />`;
+  const comparison = useMemo(() => comparable(older, newer), [older, newer]);
+  if (!comparison) return html`<${ByteDifference} older=${older} newer=${newer} />`;
+  const { texts, isWhitespace } = comparison;
+  return html`
+    ${isWhitespace && html`<p class="quiet">Only whitespace changed.</p>`}
+    <${Difference} older=${texts[0]} newer=${texts[1]} />`;
 }
 
 function content(bytes, format) {
@@ -265,7 +271,7 @@ export function Comparison({ name, older, newer, revision }) {
       ${previous && html`<p class="empty">These versions cannot be compared field by field. Showing the newer version:</p>`}
       <${Value} name=${name} bytes=${value} revision=${revision} />`;
   }
-  const same = value === previous ? "These versions are identical." : "These versions differ only in managedFields or encoding.";
+  const same = value === previous ? "The values are identical." : "These versions differ only in managedFields or encoding.";
   return html`
     <${ViewOptions} ...${state} />
     ${decoded.is_cut && CUT}

@@ -292,7 +292,7 @@ def test_an_object_of_kubernetes_is_shown_as_yaml_and_compared_by_field(page):
     page.get_by_role("link", name="History").click()
     expect(page.locator(".added")).to_have_text("+size = 2")
     put(key, json_object("ConfigMap", "files", data={str(number): "x" for number in range(20_000)}))
-    expect(page.locator(".gap")).to_contain_text("too long to show")
+    expect(page.get_by_text("The diff continues.")).to_be_visible()
     assert page.locator(".diff > span").count() < 3_000
 
 
@@ -556,7 +556,7 @@ def test_a_value_of_any_shape_is_shown_quickly(page):
         page.get_by_role("button", name="Download value").click()
     assert download.value.path().read_text() == long
     page.get_by_role("link", name="History").click()
-    expect(page.locator(".gap")).to_contain_text("too long to show")
+    expect(page.get_by_text("The diff continues.")).to_be_visible()
     group = REBOOT_LOCK.replace("semaphore", "groups/huge/semaphore")
     put(group, read("/shape/places"))
     go(page, "Reboot lock")
@@ -707,6 +707,7 @@ def test_users_and_roles_are_managed(page):
     dialog.get_by_label("Role").select_option("writer")
     agree(page, "Grant role")
     page.get_by_role("button", name="Remove role writer").click()
+    agree(page, "Remove")
     expect(page.get_by_role("row", name="bob")).not_to_contain_text("writer")
     page.get_by_role("row", name="bob").get_by_role("button", name="Delete").click()
     agree(page, "Delete")
