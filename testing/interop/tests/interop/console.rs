@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 
 use quorate_programs::needs::{CHROMIUM, PLAYWRIGHT, needs};
 use quorate_programs::workspace::{empty_dir, root};
-use quorate_testkit::{Member, grpc, server, three};
+use quorate_testkit::{Member, Port, grpc, server, three};
 
 use crate::run_script;
 
@@ -77,6 +77,28 @@ fn the_pages_reach_the_states_that_the_guide_pictures() -> Result<()> {
     run_pages("pictures", &three(&server(), &["--console=write"]))
 }
 
+#[test]
+fn an_edit_changes_only_what_it_names() -> Result<()> {
+    let flags = ["--console=write", "--bcrypt-cost=4", "--enable-v2"];
+    run_pages("exact_changes", &three(&server(), &flags))
+}
+
+#[test]
+fn the_backup_page_reports_an_object_store_that_refuses_or_hangs() -> Result<()> {
+    let store = Port::reserve();
+    let [mut member] = Member::group();
+    member.variables.extend([
+        ("AWS_ENDPOINT", store.url()),
+        ("AWS_ALLOW_HTTP", "true".into()),
+        ("AWS_ACCESS_KEY_ID", "id".into()),
+        ("AWS_SECRET_ACCESS_KEY", "key".into()),
+    ]);
+    member.start(&["--backup-to=s3://bucket/path"]);
+    let members = [member];
+    run_script(pages_command("object_store", &members)?.env("AWS_ENDPOINT", store.url()));
+    Ok(())
+}
+
 /// Runs a script of browser tests against one member with a continuous backup.
 fn run_with_backup(script: &str, console_flag: &str) -> Result<()> {
     let [mut member] = Member::group();
@@ -89,6 +111,11 @@ fn run_with_backup(script: &str, console_flag: &str) -> Result<()> {
 
 /// Runs a script of browser tests against members without keys.
 fn run_pages(script: &str, members: &[Member]) -> Result<()> {
+    run_script(&mut pages_command(script, members)?);
+    Ok(())
+}
+
+fn pages_command(script: &str, members: &[Member]) -> Result<Command> {
     let [chromium, python] = needs([CHROMIUM, PLAYWRIGHT]);
     let mut test = Command::new(python.join("python"));
     test.arg("-B").arg(root().join(format!("testdata/clients/console/{script}.py")));
@@ -96,8 +123,7 @@ fn run_pages(script: &str, members: &[Member]) -> Result<()> {
     for member in members {
         test.arg(member.url()).arg(member.pid().to_string());
     }
-    run_script(&mut test);
-    Ok(())
+    Ok(test)
 }
 
 /// Writes `/many/000/000` to `/many/999/999`.
