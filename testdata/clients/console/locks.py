@@ -177,12 +177,11 @@ def test_clients_are_ranked_although_they_reconnect_for_each_request(page: Page)
 def test_a_write_rate_covers_the_time_until_now(page: Page) -> None:
     put("/idle/key", "", token=token_of("root"))
     sign_in(page, "root")
-    with page.expect_response(lambda response: "inspect/writes" in response.url) as writes:
-        page.goto(HOME + "#/growth//idle/")
+    while int(call("inspect/writes", token=token_of("root"))["period_ms"]) < 2000:
+        page.wait_for_timeout(100)
+    page.goto(HOME + "#/growth//idle/")
     cell = page.get_by_role("row", name="/idle/key").get_by_role("cell").last
-    # The one write has both `first_at` and `last_at`, so their difference would give no rate.
     expect(cell).to_have_text(re.compile(r"^(< )?0\.\d+$"))
-    assert int(writes.value.json()["period_ms"]) > 0
     picture(page, "growth")
 
 

@@ -4,7 +4,9 @@ use std::fs;
 use std::time::SystemTime;
 
 use quorate_testkit::stored::{ROOT_PASSWORD, Sample, start_as_root};
-use quorate_testkit::{Member, base64, cluster, http, int, scratch, server, single, wait_for};
+use quorate_testkit::{
+    Member, Signal, base64, cluster, http, int, scratch, server, single, wait_for,
+};
 use serde_json::{Value, json};
 
 const CHEAP_PASSWORDS: &str = "--bcrypt-cost=4";
@@ -56,6 +58,36 @@ fn a_logout_ends_one_login_on_all_members_and_for_good() {
     members.iter_mut().for_each(Member::kill);
     start_as_root(&mut members);
     assert!(!members.iter().any(|member| accepts(member, &token)));
+}
+
+/// TOKEN-2.
+#[test]
+fn a_member_that_skips_a_logout_with_a_state_transfer_refuses_the_token() {
+    let mut members: [Member; 3] = cluster(&[CHEAP_PASSWORDS]);
+    let leader = wait_for("a leader", || members.iter().position(Member::is_leader));
+    members.swap(0, leader);
+    let [leader, _, absent] = &mut members;
+    enable_auth(leader);
+    let token = log_in(leader);
+    assert!(accepts(absent, &token));
+    absent.signal(Signal::STOP);
+    // Otherwise the logout would wait in the socket's buffer.
+    leader.process().wait_for_log("no data received for");
+    assert_eq!(log_out(leader, &token).get("outcome"), None);
+    // The leader keeps its log back to the older of its two checkpoints.
+    let count_checkpoints = || leader.log().matches("checkpoint taken").count();
+    let last_checkpoint = count_checkpoints() + 3;
+    let mut value = vec![0; 1 << 20];
+    while count_checkpoints() < last_checkpoint {
+        fastrand::fill(&mut value);
+        let response =
+            leader.call("kv/put", json!({"key": base64("key"), "value": base64(&value)}));
+        leader.call("kv/compaction", json!({"revision": response["header"]["revision"]}));
+    }
+    absent.signal(Signal::CONT);
+    absent.process().wait_for_log("installed the state");
+    absent.wait_ready();
+    assert!(!accepts(absent, &token));
 }
 
 #[test]
