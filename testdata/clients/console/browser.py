@@ -848,7 +848,7 @@ def test_a_user_sees_only_what_it_may(page):
         page.get_by_label("Username").fill("alice")
         page.get_by_label("Password").fill("wrong")
         page.get_by_role("button", name="Sign in").click()
-        expect(page.get_by_role("alert")).to_contain_text("authentication failed")
+        expect(page.locator("form").get_by_role("alert")).to_contain_text("authentication failed")
         page.get_by_label("Password").fill("alice's")
         page.get_by_role("button", name="Sign in").click()
         offered = page.get_by_role("navigation", name="Pages").get_by_role("link")
