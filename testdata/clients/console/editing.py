@@ -440,7 +440,7 @@ def test_a_user_searches_imports_and_undoes_only_permitted_keys(page):
         delete("/private/", token=root)
         read_only_revision = delete("/billing/", token=root)
         revision = delete("/app/", token=root)
-        expect(preview_undo(page, read_only_revision)).to_contain_text("permission denied")
+        expect(preview_undo(page, read_only_revision)).to_contain_text("you may not write this key")
         agree(page, "Cancel")
         expect(page.get_by_role("table", name="Changes")).not_to_contain_text(re.compile("private|root"))
         preview_undo(page, revision)
