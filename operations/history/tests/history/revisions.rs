@@ -59,7 +59,7 @@ fn a_page_ends_after_bounded_work_even_if_it_is_empty() {
     let mut lease = object("Lease", json!({"padding": "a".repeat(600_000)}));
     for number in 0..40 {
         lease["spec"]["renewTime"] = number.into();
-        cluster.put("lease", &lease);
+        cluster.put("/registry/leases/a/b", &lease);
     }
     let pages = cluster.revision_pages(RevisionsRequest::default());
     assert!(pages[0].revisions.is_empty());

@@ -237,6 +237,7 @@ fn describe(entry: &mut AuditEntry, path: &str, message: &DynamicMessage) {
                 }
                 Value::String(string) => entry.describe(format_args!("{path}={string:?}")),
                 Value::I64(number) => entry.describe(format_args!("{path}={number}")),
+                Value::U32(number) => entry.describe(format_args!("{path}={number}")),
                 Value::U64(number) => entry.describe(format_args!("{path}={number}")),
                 Value::Bool(flag) => entry.describe(format_args!("{path}={flag}")),
                 Value::EnumNumber(number) => {

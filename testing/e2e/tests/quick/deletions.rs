@@ -1,4 +1,4 @@
-//! `quoratectl changes --deleted`, also under its old name `deletions`, and the filters.
+//! `quoratectl changes --deleted` and the filters.
 
 use quorate_testkit::{Member, base64, int, wait_until};
 use serde_json::{Value, json};
@@ -116,9 +116,9 @@ fn deletions_are_the_same_in_the_store_and_the_backup_which_only_root_reads() {
     ] {
         ctl(line);
     }
-    let restricted = ctl("--user=ann:a deletions");
+    let restricted = ctl("--user=ann:a changes --deleted");
     assert!(titles(&restricted).is_empty() && restricted.contains("are compacted"));
-    assert_eq!(ctl("--user=root:r deletions"), list);
+    assert_eq!(ctl("--user=root:r changes --deleted"), list);
 }
 
 /// A member that has backed up and compacted a v2 write, 300 versions of `k`, and a deletion.

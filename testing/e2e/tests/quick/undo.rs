@@ -324,7 +324,8 @@ fn a_user_sees_and_undoes_only_own_keys_and_never_reads_the_backup() {
     let as_ann = |line: &str| ctl(&member, &format!("--user=ann:a {line}"));
     for command in ["changes", "changes --deleted", "history --prefix /"] {
         let text = as_ann(command).success();
-        assert!(text.contains("deleted 3 keys under /\n") && !text.contains("/b/"), "{text}");
+        let row = "deleted 3 keys under /  (and keys that you may not read)\n";
+        assert!(text.contains(row) && !text.contains("/b/"), "{text}");
     }
     let undo = format!("undo --dry-run --revision {mistake}");
     for keys in ["", " --prefix /b/", " --prefix /c/"] {

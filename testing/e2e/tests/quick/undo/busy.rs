@@ -210,7 +210,7 @@ fn the_steps_of_an_undo_are_one_row_and_the_printed_command_reverts_only_them() 
     assert_eq!(keys_at(&member, 0).into_keys().collect::<Vec<_>>(), ["/small/c", "/small/other"]);
 
     compact(&member);
-    assert!(ctl(&member, &revert).failure().contains("has been compacted"));
+    assert!(ctl(&member, &revert).failure().contains("is compacted"));
 }
 
 #[test]

@@ -44,9 +44,19 @@ fn count(member: &Member) -> i64 {
     int(&member.call("kv/range", request)["count"])
 }
 
-/// Restarts from a checkpoint, so that the member does not apply the earlier commands again.
+/// Leaves a compacted value in the log, so that the next defragmentation writes a checkpoint.
+fn leave_garbage(member: &Member) {
+    member.put("garbage", &"x".repeat(100));
+    member.call("kv/deleterange", json!({"key": base64("garbage")}));
+    compact(member);
+}
+
+/// Restarts from a checkpoint, so that the member does not apply the earlier commands again. Needs
+/// [`leave_garbage`].
 fn restart_from_checkpoint(member: &mut Member) {
+    let checkpoints = member.metric("quorate_checkpoints_total");
     member.call("maintenance/defragment", json!({}));
+    wait_until("a checkpoint", || member.metric("quorate_checkpoints_total") > checkpoints);
     member.restart();
     member.wait_ready();
 }
@@ -55,6 +65,7 @@ fn restart_from_checkpoint(member: &mut Member) {
 #[test]
 fn more_than_16_384_keys_are_reverted_after_a_restart() {
     let [mut member] = cluster(&[]);
+    leave_garbage(&member);
     let revert_small = bulk_write(&member, import(["/small".to_owned()].into_iter()));
     bulk_write(&member, import((0..17_000).map(|number| format!("/big/{number:020}"))));
     let revert = bulk_write(&member, deletion("/big/"));
@@ -62,7 +73,7 @@ fn more_than_16_384_keys_are_reverted_after_a_restart() {
     restart_from_checkpoint(&mut member);
 
     let rows = ctl(&member, "changes").success();
-    assert!(rows.lines().next().unwrap().contains("deleted 17000 keys under /big/ ("), "{rows}");
+    assert!(rows.lines().next().unwrap().contains("deleted 17000 keys under /big/"), "{rows}");
     let text = ctl(&member, &revert).success();
     assert_eq!(count(&member), 17_001);
     ctl(&member, &revert_small).success();
@@ -94,6 +105,7 @@ fn two_deletions_with_the_same_preview_are_two_operations() {
 #[test]
 fn steps_on_both_sides_of_a_compaction_are_reverted_from_the_backup() {
     let mut member = start_with_backup("--enable-v2");
+    leave_garbage(&member);
     member.put("/a/old", "old");
     let shown = member.revision();
     let write = |member: &Member, keys: &[&str]| {
@@ -142,6 +154,7 @@ fn before_the_consent_a_restart_refuses_the_revert_instead_of_doing_a_part() {
     let mut members = sample.members(&server());
     start_as_root(&mut members);
     let user = format!("--user=root:{ROOT_PASSWORD}");
+    leave_garbage(&members[0]);
     let revert = bulk_write(&members[0], import(["/before".to_owned()].into_iter()));
     assert!(!revert.contains("--operation"), "{revert}");
     ctl(&members[0], &format!("{revert} --dry-run {user}")).success();
@@ -153,6 +166,7 @@ fn before_the_consent_a_restart_refuses_the_revert_instead_of_doing_a_part() {
         ctl(&members[0], &format!("upgrade finish {user}")).code == Some(0)
     });
     members[0].log_in("root", ROOT_PASSWORD);
+    leave_garbage(&members[0]);
     let revert = bulk_write(&members[0], import(["/after".to_owned()].into_iter()));
     restart_from_checkpoint(&mut members[0]);
     ctl(&members[0], &format!("{revert} {user}")).success();
