@@ -60,6 +60,8 @@ pub struct RevertedWrites {
 pub enum RevertError {
     /// Some of its steps may be unknown.
     UnknownSteps,
+    /// No step has the ID that was asked for.
+    NoSuchOperation(u32),
     /// Several operations match. Has the IDs of those that have one.
     Ambiguous(Vec<u32>),
 }
@@ -111,6 +113,9 @@ impl<'a> OperationWrites<'a> {
         if self.matches.len() > 1 {
             let ids = self.matches.iter().map(|origin| origin.id).filter(|id| *id != 0);
             return Err(RevertError::Ambiguous(ids.collect()));
+        }
+        if self.operation.id != 0 && self.matches.is_empty() {
+            return Err(RevertError::NoSuchOperation(self.operation.id));
         }
         // A store that has one mark with an ID has all others of that operation (UNDOMARK-1).
         let has_id = self.matches.first().is_some_and(|origin| origin.id != 0);

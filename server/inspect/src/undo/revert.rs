@@ -46,6 +46,10 @@ fn refused(shown: Revision, error: RevertError) -> Status {
             "a restore from a snapshot loses that, and before `quoratectl upgrade finish` so does a \
              restart. Try another member",
         ),
+        RevertError::NoSuchOperation(id) => Status::not_found(format!(
+            "found no write of operation {id} after revision {shown}: check both numbers and the \
+             prefix. A restore from a snapshot loses the IDs of operations"
+        )),
         RevertError::Ambiguous(ids) => {
             let flags: String = ids.iter().map(|id| format!("--operation {id}, or ")).collect();
             Status::failed_precondition(format!(

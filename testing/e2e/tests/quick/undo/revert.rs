@@ -98,6 +98,8 @@ fn two_deletions_with_the_same_preview_are_two_operations() {
     assert!(rows.contains("2 keys under /a/") && rows.contains("2 keys under /b/"), "{rows}");
     let text = ctl(&member, &format!("undo --revert {shown} --yes")).failure();
     assert!(text.contains(&format!("--operation {}", previews[1]["operation_id"])), "{text}");
+    let mistyped = ctl(&member, "undo --revert 2 --operation 1 --yes");
+    mistyped.assert_refusal("found no write of operation 1");
     ctl(&member, &revert).success();
     assert_eq!(keys_at(&member, 0).into_keys().collect::<Vec<_>>(), ["/a/1", "/a/2"]);
 }
