@@ -24,7 +24,10 @@ pub fn decode_at(key: &[u8], value: &[u8]) -> Option<Result<Object, Error>> {
     let path = key.strip_prefix(DEFAULT_ROOT.as_bytes());
     let is_object = has_binary_prefix(value)
         || path.is_some_and(|path| path.starts_with(b"/"))
-        || result.as_ref().is_ok_and(|object| is_own_key(key, object));
+        || match &result {
+            Ok(object) => is_own_key(key, object),
+            Err(_) => may_be_own_key(key),
+        };
     is_object.then_some(result)
 }
 
@@ -57,6 +60,14 @@ fn is_own_key(key: &[u8], object: &Object) -> bool {
     }
 }
 
+/// As [`is_own_key`], for a value that is damaged, or too large to decode here.
+fn may_be_own_key(key: &[u8]) -> bool {
+    let segments: Vec<_> = key.rsplit(|byte| *byte == b'/').take(4).collect();
+    // The name of an API group has a dot.
+    let has_group = segments.iter().skip(2).any(|segment| segment.contains(&b'.'));
+    has_group || segments.get(2).is_some_and(|resource| *resource == b"secrets")
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -85,6 +96,8 @@ mod tests {
             ("/other/x.io/cats/home/a", cat.as_bytes(), false),
             ("/other/cats/shop/a", cat.as_bytes(), false),
             ("/other/secrets/shop/a", secret.as_bytes(), true),
+            ("/other/secrets/shop/a", &secret.as_bytes()[..40], true),
+            ("/other/x.io/cats/shop/a", &cat.as_bytes()[..40], true),
         ] {
             let text = value.escape_ascii();
             assert_eq!(is_object_at(key.as_bytes(), value), expected, "{key} {text}");
