@@ -50,6 +50,11 @@ impl UndoMarks {
         self.first_applied.is_some_and(|first| first <= revision)
     }
 
+    /// Approximate memory, in bytes.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        (self.marks.len() * size_of::<(Revision, UndoMark)>()) as u64
+    }
+
     /// Drops the marks of compacted revisions.
     pub(crate) fn purge(&mut self, oldest: Revision) {
         self.marks.drain(..self.position_of(oldest));

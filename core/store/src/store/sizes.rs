@@ -35,7 +35,9 @@ impl Store {
 
     /// The same for the changes, all other versions, and the deleted keys.
     pub fn history_memory_bytes(&self) -> u64 {
-        self.memory - self.live_memory + self.history.memory_bytes()
+        self.memory - self.live_memory
+            + self.history.memory_bytes()
+            + self.undo_marks.memory_bytes()
     }
 
     /// The sum of both.
