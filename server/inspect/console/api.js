@@ -109,11 +109,13 @@ const basic = ({ name, password }) => `Basic ${toBase64(fromText(`${name}:${pass
 /** Exchanges the password for a token, once the cluster has a quorum again. */
 async function finishLogin(pending) {
   try {
-    await (pending.login ??= authenticate(pending.name, pending.password));
+    const issued = await (pending.login ??= authenticate(pending.name, pending.password));
+    // The user may have signed out meanwhile. Nobody then gets this token.
+    if (pendingLogin === pending) setToken(issued, pending.name);
   } catch (error) {
     pending.login = null;
     if (error.reason !== "LOGIN_FAILED") throw error;
-    pendingLogin = null;
+    if (pendingLogin === pending) pendingLogin = null;
   }
 }
 
@@ -151,10 +153,11 @@ export async function* stream(path, request = {}, signal = undefined) {
   if (rest.join("").trim()) throw new CallError("The response was cut off.", { isOffline: true });
 }
 
+/** Returns a token. */
 async function authenticate(name, password) {
   const exchange = await postAs(null, "/v3/auth/authenticate", { name, password });
   if (!exchange.response.ok) throw await errorOf(exchange);
-  setToken(JSON.parse(await exchange.read(exchange.response.text())).token, name);
+  return JSON.parse(await exchange.read(exchange.response.text())).token;
 }
 
 /** Without a quorum, only a user with the root role can sign in, and sees only the diagnosis. */
@@ -171,7 +174,7 @@ async function logInWithoutQuorum(name, password) {
 
 export async function logIn(name, password) {
   try {
-    await authenticate(name, password);
+    setToken(await authenticate(name, password), name);
   } catch (error) {
     if (error.reason === "AUTH_DISABLED") return leaveLogin();
     if (!error.lacksQuorum && !error.isOffline) throw error;

@@ -7,7 +7,7 @@
 // - `verb` and `pastVerb`: what it does to a key that gets a value;
 // - for an undo, `command(options)`: the equivalent command line.
 
-import { call } from "./api.js";
+import { call, session } from "./api.js";
 import { ago, date, number, plural } from "./format.js";
 import { KeyDiffs } from "./key-diffs.js";
 import { Alert, Dialog, say } from "./parts.js";
@@ -167,13 +167,15 @@ function Commands({ operation, preview, choice }) {
   const keepNewerThan = (!choice?.overwrite && (revision ?? reverted)) || preview.revision;
   const options = isResumable ? { inSteps: true, keepNewerThan } : {};
   const revert = preview.operations.map((steps) => `quoratectl undo ${revertArguments(steps)} --in-steps`).join(" && ");
+  // Keys that a user may read, but not write, are among the skipped ones.
+  const mayLackPermission = ![null, "root"].includes(session.get().user) && preview.keys.some((key) => key.left_out);
   const limit = preview.operations[0].id ? "while the history or the backup has them" : "until this member restarts (the upgrade is not finished)";
   return html`
     ${operation.command && html`
       <p class="quiet">
         ${isResumable ? "To resume after an interruption, run:" : "Equivalent command:"}
       </p>
-      <${Command} text=${operation.command({ ...options, hasHiddenKeys: preview.hasHiddenKeys })} />`}
+      <${Command} text=${operation.command({ ...options, hasHiddenKeys: preview.hasHiddenKeys || mayLackPermission })} />`}
     ${!preview.isAtomic && html`
       <p class="quiet">You can revert these steps ${limit}, even after an interruption:</p>
       <${Command} text=${revert} />`}`;

@@ -191,7 +191,8 @@ function Deletions({ values, filter, changes, onUndo }) {
   const request = { ...filter, since, only_deletions: true, with_backup: false };
   const load = (previous, signal) =>
     search(request, DELETION_ROWS, previous, signal, MAX_DELETION_CALLS);
-  const rows = usePages(load, NO_RESULT).data.revisions;
+  const { data: { revisions: rows }, error } = usePages(load, NO_RESULT);
+  if (error) return html`<h2>Recent deletions</h2><${Failure} error=${error} /><h2>Recent changes</h2>`;
   const lastVisible = Number(changes.slice(0, VISIBLE_ROWS).at(-1)?.revision ?? 0);
   return rows.some(({ revision }) => Number(revision) < lastVisible) && html`
     <h2>Recent deletions</h2>

@@ -109,7 +109,7 @@ export async function readImport(file) {
  * A destination such as `prod-` has a separator of its own.
  */
 export function importPrefixes(entries, source, destination) {
-  if (entries.every(({ key }) => key.startsWith(`${source}/`))) {
+  if (!source.endsWith("/") && entries.every(({ key }) => key.startsWith(`${source}/`))) {
     return { source: destination.endsWith("/") ? `${source}/` : source, destination };
   }
   const isFolder = source === "" || source.endsWith("/");

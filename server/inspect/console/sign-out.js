@@ -12,7 +12,10 @@ import { html } from "./vendor/preact.js";
 
 const PATH = "/v3/inspect/logout";
 const END_NOW = "To end it now, change the user's password.";
-const FORGOTTEN = { text: "Signed out. The session had already expired on this member." };
+const FORGOTTEN = {
+  text: `Signed out in this browser. This member no longer knew the session, but others may still accept a copy of its token. ${END_NOW}`,
+  isWarning: true,
+};
 
 /** What the sign-in page says about the last sign-out. */
 const notice = store(/** @type {Notice | null} */ (null));
@@ -54,8 +57,9 @@ async function endLogin(token) {
 
 /** Leaves the page at once, so that a member that hangs cannot keep the user signed in. */
 async function signOutThisTab() {
+  const hasExpired = session.get().needsLogin;
   const token = discardLogin();
-  if (!token) return notice.set({ text: "Signed out in this browser." });
+  if (!token) return notice.set(hasExpired ? FORGOTTEN : { text: "Signed out in this browser." });
   const progress = { text: "Ending the session…" };
   notice.set(progress);
   const result = await endLogin(token);
