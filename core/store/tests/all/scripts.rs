@@ -16,8 +16,16 @@ use std::path::{Path, PathBuf};
 use session::Session;
 
 /// Folders of `testdata` that hold other things.
-const OTHERS: [&str; 7] =
-    ["tree", "golden_v1", "golden_v2", "golden_v3", "golden_v4", "golden_v6", "golden_v7"];
+const OTHERS: [&str; 8] = [
+    "tree",
+    "golden_v1",
+    "golden_v2",
+    "golden_v3",
+    "golden_v4",
+    "golden_v6",
+    "golden_v7",
+    "golden_v8",
+];
 
 #[test]
 fn scripts() {
