@@ -20,6 +20,7 @@ const SAMPLES: &[(&str, u64)] = &[
     ("66da0ce8", 0x4104_33e2_930e_bb04),
     ("377386695", 0x04c0_fb0e_9ca9_c1ff),
     ("format-7", 0x9c29_d024_baca_45fa),
+    ("format-8", 0x9a0f_e024_1036_d518),
 ];
 
 #[test]
@@ -91,6 +92,21 @@ fn backups_of_format_7_are_restored() {
 #[test]
 fn the_snapshot_of_format_7_is_restored() {
     check_snapshot("format-7");
+}
+
+#[test]
+fn directories_of_format_8_open() {
+    check_directories("format-8");
+}
+
+#[test]
+fn backups_of_format_8_are_restored() {
+    check_backups("format-8");
+}
+
+#[test]
+fn the_snapshot_of_format_8_is_restored() {
+    check_snapshot("format-8");
 }
 
 fn check_directories(name: &str) {

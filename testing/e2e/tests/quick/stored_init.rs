@@ -22,6 +22,11 @@ fn the_init_files_of_format_7_start_a_cluster() {
     check_init_files("format-7");
 }
 
+#[test]
+fn the_init_files_of_format_8_start_a_cluster() {
+    check_init_files("format-8");
+}
+
 fn check_init_files(name: &str) {
     let sample = Sample::unpack(name);
     // The certificates expire, so the programs run at the time of the sample.
