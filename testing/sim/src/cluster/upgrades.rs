@@ -38,6 +38,10 @@ pub(crate) fn rolling_upgrade(seed: u64, trace: Trace) -> (Trace, ClusterStats) 
         cluster.consent();
         assert_eq!(cluster.ledger.format(), FIRST_FORMAT, "FORMAT-2: a member is too old");
     }
+    // A consent that is still in flight would rightly succeed once the last member is upgraded.
+    for id in &members {
+        cluster.crash_until(*id, cluster.now_ms);
+    }
     for _ in 0..STEPS {
         cluster.upgrade_all();
         cluster.pause_operator();
