@@ -49,7 +49,7 @@ fn last_batches(member: &Member) -> (PathBuf, Vec<usize>) {
     (member.data_dir().join(name), offsets)
 }
 
-/// Cuts off the batches after the last write. They only say that this write is committed.
+/// Cuts off the batches after the last write, and with them the news that it is committed.
 fn forget_last_commit(member: &Member) {
     let (path, offsets) = last_batches(member);
     let mut content = fs::read(&path).expect("a segment");
@@ -90,11 +90,20 @@ fn check_majority(sample: &Sample, mut members: [Member; 3]) -> [Member; 3] {
 #[test]
 fn a_write_survives_although_no_running_member_knew_that_it_was_committed() {
     let sample = Sample::unpack(FIRST);
-    let members = sample.members(&server());
+    let mut members = sample.members(&server());
     forget_last_commit(&members[1]);
-    // The new leader also overwrites the last entry of the old one.
-    let [_, follower, old_leader] = check_majority(&sample, members);
-    assert!(uncommitted_count(&follower) > 0 && uncommitted_count(&old_leader) > 0);
+    // The old leader stays down: it has committed entries that were cut off here.
+    start_as_root(&mut members[..2]);
+    assert_same(&read_state(&members[0]), &sample.text("state.txt"), "the majority");
+    assert!(uncommitted_count(&members[1]) > 0);
+}
+
+/// CONVERT-3
+#[test]
+fn a_new_leader_overwrites_the_uncommitted_tail_of_the_old_one() {
+    let sample = Sample::unpack(FIRST);
+    let [_, _, old_leader] = check_majority(&sample, sample.members(&server()));
+    assert!(uncommitted_count(&old_leader) > 0);
 }
 
 /// CONVERT-3
