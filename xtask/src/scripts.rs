@@ -1,7 +1,7 @@
 //! Lints the JavaScript and the Python of this repository, and checks the console's types.
 //!
-//! Files that predate these checks are exempt. The type checker still reads them, to learn the types
-//! of what they export.
+//! Files that predate these checks are exempt. The type checker still reads them, to learn the
+//! types of what they export.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -14,7 +14,7 @@ use quorate_programs::{git, needs, output, run};
 
 const UNCHECKED: &str = "testdata/lint/unchecked.txt";
 /// The number of files in [`UNCHECKED`]. Lower it when you remove one.
-const UNCHECKED_COUNT: usize = 87;
+const UNCHECKED_COUNT: usize = 86;
 const CONSOLE: &str = "server/inspect/console/";
 const TSC_FLAGS: &str = "--allowJs --checkJs --strict --noEmit --pretty false --target esnext \
                          --module esnext --moduleResolution bundler";

@@ -21,7 +21,7 @@ const NO_PROGRESS = { restored: 0, deleted: 0, kept: 0, part: 0 };
 
 const sum = (responses, field) => responses.reduce((total, response) => total + Number(response[field] ?? 0), 0);
 
-/** The arguments of `quoratectl undo` that select an operation. It has no `id` before data format 8. */
+/** The arguments of `quoratectl undo` that select an operation. `id` needs data format 8. */
 export const revertArguments = ({ shown, id }) => `--revert ${shown}${id ? ` --operation ${id}` : ""}`;
 
 /** Yields the combined preview of all parts. */

@@ -4,7 +4,8 @@ import { fromText, fromUrl, toText, toUrl } from "./bytes.js";
 
 /**
  * The fields of the form. `prefix` is a byte string, and `since` and `until` are local times.
- * @typedef {Record<(typeof TEXTS)[number] | "prefix", string> & Record<(typeof FLAGS)[number], boolean>} FilterValues
+ * @typedef {Record<(typeof TEXTS)[number] | "prefix", string>
+ *   & Record<(typeof FLAGS)[number], boolean>} FilterValues
  */
 
 const TEXTS = /** @type {const} */ (["namespace", "kind", "since", "until"]);

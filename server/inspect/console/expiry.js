@@ -10,7 +10,10 @@ import { html, useState } from "./vendor/preact.js";
 /**
  * The values of the fields.
  *
- * @typedef {{ expiry: "kept" | "never" | "time" | "lease", seconds?: string, lease?: string }} Choice
+ * @typedef {object} Choice
+ * @property {"kept" | "never" | "time" | "lease"} expiry
+ * @property {string} [seconds]
+ * @property {string} [lease]
  */
 
 /**

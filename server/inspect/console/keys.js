@@ -41,7 +41,7 @@ async function isKnown(name) {
   }
 }
 
-/** Opens the folder or key of this name. Any other text, such as a value, only shows its matches. */
+/** Opens the folder or key of this name. Any other text only shows its matches. */
 async function openName(text) {
   for (const name of new Set([text, text.trim()].filter(Boolean).map(fromText))) {
     if (!(await isKnown(name))) continue;

@@ -5,7 +5,9 @@ import { id } from "./format.js";
 import { Bytes } from "./text.js";
 import { html } from "./vendor/preact.js";
 
-/** @typedef {import("./api-types.js").components["schemas"]["quorate.LeaseDetails"]} LeaseDetails */
+/**
+ * @typedef {import("./api-types.js").components["schemas"]["quorate.LeaseDetails"]} LeaseDetails
+ */
 
 /**
  * The id that a user has typed or pasted, as the API takes it; `null` if it is none. Programs print

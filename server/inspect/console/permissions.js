@@ -9,7 +9,10 @@ import { html, useState } from "./vendor/preact.js";
 /**
  * The values of `PermissionFields`.
  *
- * @typedef {{ permType: keyof typeof ACCESS, scope: "prefix" | "key" | "all", key?: string }} Values
+ * @typedef {object} Values
+ * @property {keyof typeof ACCESS} permType
+ * @property {"prefix" | "key" | "all"} scope
+ * @property {string} [key]
  */
 
 const ACCESS = { READ: "read", WRITE: "write", READWRITE: "read and write" };

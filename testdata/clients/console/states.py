@@ -119,7 +119,7 @@ def test_every_page_without_a_quorum(page: Page) -> None:
                 tab.reload()
             for tab in tabs:
                 expect(banner(tab)).to_contain_text(NO_QUORUM)
-                # What cannot be loaded is not known to be empty. `.missing` names the members left out.
+                # Unknown is not empty, unless `.missing` names the members that are left out.
                 claims = tab.locator("main:not(:has(.missing)) .empty", has_text=re.compile("^No "))
                 expect(claims).to_have_count(0)
                 picture(tab, "no-quorum-reloaded")

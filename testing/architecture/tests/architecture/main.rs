@@ -33,7 +33,7 @@ const CORE: &[&str] = &["quorate-store", "quorate-log"];
 
 /// The most lines of Rust that the product may have, as [`size`] counts them. It is an alarm, not a
 /// target: if it is reached, remove a feature or a concept, or raise it. Never pack lines.
-const MAX_PRODUCT_LINES: usize = 120_300;
+const MAX_PRODUCT_LINES: usize = 121_500;
 
 /// The output of `cargo metadata`.
 #[derive(Deserialize)]

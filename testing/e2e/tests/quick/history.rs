@@ -375,8 +375,8 @@ fn a_listing_shows_and_searches_values_except_those_of_kubernetes() {
     let page = member.call("inspect/names", request);
     assert_eq!(page["names"], json!([base64("/a/long")]));
     assert_eq!(page["details"][0]["excerpt"], base64(format!("{}Needle", "x".repeat(30))));
-    assert_eq!(int(&page["details"][0]["match_offset"]), 30);
-    assert_eq!(int(&page["details"][0]["match_bytes"]), 6);
+    assert_eq!(page["details"][0]["match_offset"], 30);
+    assert_eq!(page["details"][0]["match_bytes"], 6);
 }
 
 /// A list without the deletion would look complete (CHANGES-1).

@@ -50,13 +50,13 @@ pub(crate) struct Undo {
     /// Roll back to this point, deleting keys created since.
     #[arg(long, group = "state", value_name = MOMENT, value_parser = moment)]
     to: Option<Moment>,
-    /// Revert the steps of an earlier undo or of a write from the console, which prints this number.
+    /// Revert the undo or bulk write that printed this number.
     #[arg(long, group = "state", value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
     revert: Option<i64>,
-    /// With --revert, select one of several operations that began at that revision.
+    /// With --revert, select one of several operations.
     #[arg(long, value_name = "ID", requires = "revert", conflicts_with_all = ["revision", "to"], value_parser = clap::value_parser!(u32).range(1..))]
     operation: Option<u32>,
-    /// Skip the keys that you may not read or write, instead of failing.
+    /// Skip keys that you may not read or write.
     #[arg(long, conflicts_with = "to")]
     only_permitted_keys: bool,
     /// Leave keys alone that were changed again.
