@@ -4,12 +4,14 @@
 // So the latest deletions get a table of their own, in which those of a queue are one row.
 
 import { call } from "./api.js";
+import { AsOf } from "./as-of.js";
 import { fromBase64, fromText, toBase64 } from "./bytes.js";
 import { filterLink, parseFilter } from "./changes-filter.js";
 import { Incidents } from "./deletions.js";
 import { date, number, plural } from "./format.js";
 import { KeyDiffs } from "./key-diffs.js";
 import { recoverLink } from "./kubernetes.js";
+import { notableDeletions } from "./notable.js";
 import { Failure, Heading, keyLink, mayWrite, Table } from "./parts.js";
 import { Recover } from "./recover.js";
 import { hasKeys } from "./rights.js";
@@ -29,8 +31,9 @@ const MAX_CALLS = 50;
 /** Of these, the calls that read the backup. Each searches one full copy and its log. */
 const MAX_BACKUP_CALLS = 4;
 const MAX_DIFF_KEYS = 100;
-/** The table of deletions has this many rows, from this period. */
+/** The table of deletions has this many rows, chosen among the latest ones of this period. */
 const DELETION_ROWS = 5;
+const DELETION_CANDIDATES = 2000;
 const DELETION_PERIOD_MS = 24 * HOUR_MS;
 /** Its search ends after this many calls, of about 130,000 writes each. */
 const MAX_DELETION_CALLS = 8;
@@ -190,8 +193,9 @@ function Deletions({ values, filter, changes, onUndo }) {
   const since = filter.since ?? { time: (filter.until?.time ?? Date.now()) - DELETION_PERIOD_MS };
   const request = { ...filter, since, only_deletions: true, with_backup: false };
   const load = (previous, signal) =>
-    search(request, DELETION_ROWS, previous, signal, MAX_DELETION_CALLS);
-  const { data: { revisions: rows }, error } = usePages(load, NO_RESULT);
+    search(request, DELETION_CANDIDATES, previous, signal, MAX_DELETION_CALLS);
+  const { data, error } = usePages(load, NO_RESULT);
+  const rows = notableDeletions(data.revisions, DELETION_ROWS);
   if (error) return html`<h2>Recent deletions</h2><${Failure} error=${error} /><h2>Recent changes</h2>`;
   const lastVisible = Number(changes.slice(0, VISIBLE_ROWS).at(-1)?.revision ?? 0);
   return rows.some(({ revision }) => Number(revision) < lastVisible) && html`
@@ -289,6 +293,7 @@ function Search({ rest }) {
       ${checkbox("routine", "Include routine writes")}
       <button class="primary">Search</button>
     </form>
+    <${AsOf} key="time ${rest} ${searches}" onRefresh=${refresh} />
     <${List} key="${rest} ${searches}" values=${values} onShowHidden=${showHidden}
       onUndo=${(row) => setTarget(undoTarget(row, filterOf(values)))} />
     ${target && html`<${UndoDialog} key="dialog" target=${target} onWritten=${refresh} onClose=${() => setTarget(null)} />`}`;

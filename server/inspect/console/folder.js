@@ -1,6 +1,7 @@
 // One folder: its keys and size, with export, import and delete. The empty prefix is all keys.
 
 import { call } from "./api.js";
+import { AsOf } from "./as-of.js";
 import { BulkDialog } from "./bulk.js";
 import { fromBase64, toBase64, toUrl } from "./bytes.js";
 import { exportKeys, importPrefixes, importRequests, readImport } from "./export.js";
@@ -105,6 +106,7 @@ function ImportDialog({ file, folder, onChosen, onClose }) {
   const submit = (values) => {
     const source = fromField(values.source, defaults.source);
     const destination = fromField(values.destination, defaults.destination);
+    if (source && !destination) throw new Error("Enter a destination prefix.");
     onChosen(importOperation(file, importPrefixes(file.entries, source, destination)));
     onClose();
   };
@@ -198,6 +200,7 @@ export function Folder({ prefix, version, onChanged }) {
       ${mayWrite && html`<${ImportButton} onRead=${setFile} onError=${setImportError} />`}
       ${mayWrite && prefix && html`<button disabled=${!data?.total.keys} onClick=${() => setOperation(deleteOperation(prefix))}>Delete folder</button>`}
     </div>
+    <${AsOf} key="time ${version}" onRefresh=${onChanged} />
     <${Failure} error=${importError ?? error} />
     ${offer && html`<${UndoOffer} key="offer" text=${offer.text} target=${offer.target} onWritten=${onUndone} />`}
     ${!error && html`<${Contents} prefix=${prefix} usage=${data} version=${version} />`}

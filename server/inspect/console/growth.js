@@ -2,6 +2,7 @@
 // full. Kubernetes' objects are also grouped by kind and by namespace.
 
 import { call } from "./api.js";
+import { AsOf } from "./as-of.js";
 import { fromBase64, fromUrl, toBase64, toUrl } from "./bytes.js";
 import { cluster, self } from "./cluster.js";
 import { duration, measured, number, plural, size } from "./format.js";
@@ -161,15 +162,17 @@ export function Growth({ rest }) {
   const prefix = fromUrl(rest);
   const state = useStore(cluster);
   const status = state.isCurrent && self(state)?.status;
-  const { data, error } = useLive((signal) => load(prefix, signal), [prefix]);
+  const [version, setVersion] = useState(0);
+  const { data, error } = useLive((signal) => load(prefix, signal), [prefix, version]);
   const all = useLive(async (signal) => {
     const loaded = await load("", signal);
     return { ...loaded, bytes: await growth(loaded, signal) };
-  }, []);
+  }, [version]);
   const { title, note } = all.data && status ? forecast(status, all.data) : { title: "Growth" };
   return html`
     <${Heading} title=${title} note=${note} />
     <${Path} prefix=${prefix} />
+    <${AsOf} key="${prefix} ${version}" onRefresh=${() => setVersion(version + 1)} />
     <${Failure} error=${error} />
     ${!data && !error && html`<p class="quiet" role="status">Loading…</p>`}
     ${data && html`

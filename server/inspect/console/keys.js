@@ -1,6 +1,7 @@
 // The Keys page: the tree or the search results, and the key or folder that is selected.
 
 import { call } from "./api.js";
+import { AsOf } from "./as-of.js";
 import { fromText, fromUrl, toBase64 } from "./bytes.js";
 import { NewKey } from "./editor.js";
 import { Folder } from "./folder.js";
@@ -84,6 +85,7 @@ export function Keys({ rest }) {
             placeholder="Search keys and values" aria-label="Search"
             autocomplete="off" spellcheck=${false} />
         </form>
+        <${AsOf} key="${prefix} ${version}" />
         <${Results} text=${prefix} selected=${selected} version=${version} />
       </section>
       <section class="detail" aria-label="Selected key">

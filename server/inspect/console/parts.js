@@ -190,7 +190,11 @@ export function Table({ label, columns, rows, id, empty, details }) {
 export const Bar = ({ part, isFull = part > 0.8 }) => html`
   <span class=${isFull ? "bar full" : "bar"} aria-hidden="true"><i style=${{ width: `${100 * Math.min(1, part || 0)}%` }} /></span>`;
 
-export const Time = ({ ms }) => Number(ms) > 0 && html`<time title=${date(ms)}>${ago(ms)}</time>`;
+/** An age. It is rendered again with each poll of the cluster, so that it does not freeze. */
+export function Time({ ms }) {
+  useStore(cluster);
+  return Number(ms) > 0 && html`<time title=${date(ms)}>${ago(ms)}</time>`;
+}
 
 /** A final slash is escaped, because it would open the folder of that name. */
 export const keyLink = (key) => `#/keys/${toUrl(key).replace(/\/$/, "%2f")}`;

@@ -260,6 +260,6 @@ fn fits_one_command(plan: &Plan) -> bool {
 
 fn changed(change: &str, outcome: &str) -> Status {
     Status::failed_precondition(format!(
-        "{change} after the preview, so {outcome}: preview the undo again"
+        "{change} after the preview, so {outcome}: preview it again"
     ))
 }

@@ -107,6 +107,30 @@ def test_a_queue_does_not_hide_a_deleted_folder(page):
     expect(page.get_by_label("Prefix")).to_have_value("/queue/")
 
 
+def test_a_queue_in_many_folders_does_not_hide_a_deleted_folder(page):
+    put_all(["/victim/a", "/victim/b", "/victim/c"])
+    revision = call("kv/deleterange", **folder("/victim/"), **root)["header"]["revision"]
+    for number in range(40):
+        put_all([f"/tasks/t{number}/spec", f"/tasks/t{number}/state", f"/q{number % 8}/job"])
+        call("kv/deleterange", **folder(f"/tasks/t{number}/"), **root)
+        call("kv/deleterange", key=f"/q{number % 8}/job", **root)
+    open_as(page, "root", "#/changes")
+    expect(button(change_rows(page, "Recent deletions"), f"Undo revision {revision}")).to_be_in_viewport()
+
+
+def test_a_list_says_that_it_is_not_current(page):
+    put_all(["/aging/first"])
+    open_as(page, "root", "#/keys//aging/")
+    detail = page.get_by_role("region", name="Selected key")
+    expect(page.locator(".state small")).to_contain_text("leader:")
+    expect(detail).to_contain_text("first")
+    put_all(["/aging/second"])
+    expect(detail).to_contain_text("The cluster has had writes since.")
+    page.screenshot(path=f"{SCREENSHOTS}/as-of.png")
+    button(detail, "Reload").click()
+    expect(detail).to_contain_text("second")
+
+
 def test_back_and_a_reload_keep_the_filter(page):
     put_all(["/a&b é/key"])
     open_as(page, "root", "#/changes")

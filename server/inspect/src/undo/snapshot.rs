@@ -180,5 +180,5 @@ fn written(version: Option<&KeyVersion>) -> Option<Revision> {
 }
 
 pub(super) fn compacted_meanwhile() -> Status {
-    Status::out_of_range("the history was compacted in the meantime: preview the undo again")
+    Status::out_of_range("the history was compacted in the meantime: preview it again")
 }
