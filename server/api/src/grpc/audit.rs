@@ -300,7 +300,8 @@ mod tests {
     }
 
     /// The fields of audited requests that are secret, or do not say what was changed.
-    const NOT_LOGGED: &[&str] = &["hashedPassword", "in_steps", "limit", "password", "token", "value"];
+    const NOT_LOGGED: &[&str] =
+        &["hashedPassword", "in_steps", "limit", "password", "token", "value"];
 
     fn collect_fields(message: &MessageDescriptor, names: &mut BTreeSet<String>) {
         for field in message.fields() {

@@ -10,7 +10,7 @@ fn items(list: &Value) -> &[Value] {
 }
 
 fn text(field: &Value) -> String {
-    String::from_utf8(bytes(field)).unwrap()
+    String::from_utf8(bytes(field)).expect("UTF-8")
 }
 
 /// Joins the queue of a lock with a new lease.

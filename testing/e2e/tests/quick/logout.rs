@@ -20,7 +20,7 @@ fn enable_auth(member: &mut Member) {
 
 fn log_in(member: &Member) -> String {
     let login = json!({"name": "root", "password": ROOT_PASSWORD});
-    member.call("auth/authenticate", login)["token"].as_str().unwrap().to_owned()
+    member.call("auth/authenticate", login)["token"].as_str().expect("a token").to_owned()
 }
 
 fn call(member: &Member, token: &str, path: &str, message: &Value) -> Result<Value, String> {
@@ -28,7 +28,7 @@ fn call(member: &Member, token: &str, path: &str, message: &Value) -> Result<Val
 }
 
 fn log_out(member: &Member, token: &str) -> Value {
-    call(member, token, "inspect/logout", &json!({"token": token})).unwrap()
+    call(member, token, "inspect/logout", &json!({"token": token})).expect("a logout")
 }
 
 /// Whether a member accepts a token once it has caught up.
