@@ -4,7 +4,7 @@ import { CallError } from "./transport.js";
 
 /** Data is old once its next load has taken this long. */
 const OVERDUE_MS = 5000;
-/** The pause before a single load is repeated that the cluster could not serve. */
+/** The pause before a load is repeated that the cluster could not serve. */
 const RETRY_SECONDS = 3;
 
 /**
@@ -85,7 +85,7 @@ export function poll(load, seconds, report) {
     if (abort.signal.aborted || run !== runs) return;
     clearTimeout(timer);
     publish(next);
-    const pause = seconds || (isTemporary(next.error) ? RETRY_SECONDS : 0);
+    const pause = isTemporary(next.error) ? RETRY_SECONDS : seconds;
     if (pause) timer = setTimeout(reload, pause * 1000);
   }
 

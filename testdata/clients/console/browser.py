@@ -121,7 +121,7 @@ def test_growth_groups_kubernetes_objects(page):
 def test_a_million_keys_are_never_loaded_at_once(page):
     go(page, "Keys")
     received = []
-    page.on("response", lambda response: received.append(response))
+    page.on("requestfinished", lambda request: received.append(request.response()))
     page.get_by_role("treeitem", name="many/").click()
     expect(page.get_by_role("treeitem", name="000/")).to_be_visible()
     page.get_by_role("treeitem", name="000/").click()

@@ -67,7 +67,7 @@ def test_the_json_of_an_application_is_no_kubernetes_object(page):
     expect(search(page, "quarterly-sales")).to_have_count(3)
     page.goto(HOME + "#/keys//cfg/dashboard")
     button(page, "Edit").click()
-    expect(page.get_by_label("Value")).to_be_visible()
+    expect(page.get_by_role("textbox", name="Value")).to_be_visible()
 
 
 def test_two_deletions_with_the_same_preview_are_two_rows(page):
