@@ -1,13 +1,13 @@
 //! Counts the leases that each client grants and revokes, so that operators can find a leak.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use quorate_net::CONNECTION;
 use quorate_proto::inspect::LeaseClient;
 use quorate_store::Requester;
 
 use super::origin::Origin;
+use crate::mutex::Mutex;
 
 const MAX_CLIENTS: usize = 256;
 
@@ -39,7 +39,7 @@ impl LeaseClients {
     }
 
     pub(crate) fn list(&self) -> Vec<LeaseClient> {
-        let clients = self.clients();
+        let clients = self.0.lock();
         let clients = clients.iter().map(|(origin, counts)| LeaseClient {
             host: origin.host_text(),
             user: origin.user_text(),
@@ -50,7 +50,7 @@ impl LeaseClients {
     }
 
     fn update(&self, origin: Origin, change: impl FnOnce(&mut Counts)) {
-        let mut clients = self.clients();
+        let mut clients = self.0.lock();
         if clients.len() == MAX_CLIENTS && !clients.contains_key(&origin) {
             let smallest = clients
                 .iter()
@@ -59,10 +59,6 @@ impl LeaseClients {
             clients.remove(&smallest);
         }
         change(clients.entry(origin).or_default());
-    }
-
-    fn clients(&self) -> MutexGuard<'_, BTreeMap<Origin, Counts>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -4,7 +4,6 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
 use quorate_net::CONNECTION;
@@ -13,6 +12,7 @@ use quorate_proto::time::unix_ms;
 use quorate_store::Requester;
 
 use super::origin::Origin;
+use crate::mutex::Mutex;
 
 /// Further grants are not remembered. Each takes about 100 bytes.
 const MAX_GRANTS: usize = 1 << 16;
@@ -50,7 +50,7 @@ impl LeaseGrants {
 
     /// Forgets some of the leases that have ended. Each call continues after the previous one.
     pub(crate) fn sweep(&self, exists: impl Fn(i64) -> bool) {
-        let mut table = self.table();
+        let mut table = self.0.lock();
         let first = table.next_swept.unwrap_or(i64::MIN);
         let mut leases = table.by_lease.range(first..).map(|(lease, _)| *lease);
         let step = leases.by_ref().take(SWEEP_STEP);
@@ -63,7 +63,7 @@ impl LeaseGrants {
 
     /// The grant of a lease, if this member has served it.
     pub(crate) fn get(&self, lease: i64) -> Option<LeaseGrant> {
-        let table = self.table();
+        let table = self.0.lock();
         let Grant { origin, port, granted_at } = table.by_lease.get(&lease)?;
         let address = origin.host.map(|host| SocketAddr::new(host, *port).to_string());
         Some(LeaseGrant {
@@ -76,23 +76,19 @@ impl LeaseGrants {
 
     pub(super) fn count_by_client(&self) -> BTreeMap<Origin, u64> {
         let mut counts = BTreeMap::new();
-        for grant in self.table().by_lease.values() {
+        for grant in self.0.lock().by_lease.values() {
             *counts.entry(grant.origin.clone()).or_default() += 1;
         }
         counts
     }
 
     fn insert(&self, lease: i64, grant: Grant) {
-        let mut table = self.table();
+        let mut table = self.0.lock();
         // A client may choose the id of a lease that has ended.
         table.by_lease.remove(&lease);
         if table.by_lease.len() < MAX_GRANTS {
             table.by_lease.insert(lease, grant);
         }
-    }
-
-    fn table(&self) -> MutexGuard<'_, GrantTable> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

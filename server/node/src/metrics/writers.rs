@@ -2,12 +2,12 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use quorate_net::CONNECTION;
 use quorate_store::Requester;
 
 use super::origin::Origin;
+use crate::mutex::Mutex;
 
 const MAX_WRITERS: usize = 1_024;
 /// A full table keeps this many clients, so that not every new client costs a sort.
@@ -40,18 +40,18 @@ impl Writers {
 
     /// Begins the next interval. Called whenever the member takes a sample of its load.
     pub(crate) fn begin_interval(&self) {
-        for counts in self.writers().values_mut() {
+        for counts in self.0.lock().values_mut() {
             counts.by_interval.rotate_right(1);
             counts.by_interval[0] = 0;
         }
     }
 
     pub(super) fn by_client(&self) -> BTreeMap<Origin, WriteCounts> {
-        self.writers().clone()
+        self.0.lock().clone()
     }
 
     fn add(&self, origin: Origin) {
-        let mut writers = self.writers();
+        let mut writers = self.0.lock();
         if writers.len() == MAX_WRITERS && !writers.contains_key(&origin) {
             let mut ranking: Vec<_> = std::mem::take(&mut *writers).into_iter().collect();
             ranking.sort_by_cached_key(|(_, counts)| Reverse((counts.recent(), counts.total)));
@@ -60,10 +60,6 @@ impl Writers {
         let counts = writers.entry(origin).or_default();
         counts.total += 1;
         counts.by_interval[0] += 1;
-    }
-
-    fn writers(&self) -> MutexGuard<'_, BTreeMap<Origin, WriteCounts>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
