@@ -172,7 +172,7 @@ fn timeline_in(name: &str) -> Option<TimelineId> {
     timeline_of(name.split('/').next()?)
 }
 
-/// CONVERT-7
+/// Refuses a put or a delete in an older backup (CONVERT-7).
 fn refuse_change(folder: Option<&OldFolder>) -> Result<(), BackupError> {
     let Some(OldFolder { id, .. }) = folder else { return Ok(()) };
     Err(BackupError::Store(format!("timeline {id} is from an earlier build, and is read-only")))

@@ -166,9 +166,9 @@ fn write(member: OldMember<FsDisk>, config: &quorate_node::Config) -> Result<(),
 }
 
 fn finish(path: &Path) -> Result<(), Cause> {
-    let kept = switch::finish(path).map_err(Cause::Switch)?;
+    let old_folder = switch::finish(path).map_err(Cause::Switch)?;
     tracing::warn!(
-        old_files = %kept.display(),
+        old_files = %old_folder.display(),
         "converted the data directory; you can delete the old files once all members serve"
     );
     Ok(())
@@ -181,9 +181,9 @@ pub(crate) fn rename_old_folders(path: &Path) -> io::Result<Vec<PathBuf>> {
     for name in aside::moved(path) {
         let folder = path.join(name);
         if FsDisk::open(&folder).is_ok_and(|disk| is_old(&disk)) {
-            let kept = switch::unused_folder(path)?;
-            std::fs::rename(folder, &kept)?;
-            renamed.push(kept);
+            let old_folder = switch::unused_folder(path)?;
+            std::fs::rename(folder, &old_folder)?;
+            renamed.push(old_folder);
         }
     }
     Ok(renamed)

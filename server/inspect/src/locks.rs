@@ -168,7 +168,7 @@ impl QueueScan {
         let first = contenders.first()?;
         let mut lock = LockQueue { name: self.name, ..LockQueue::default() };
         match self.oldest_other {
-            // LOCKLIST-1.
+            // An older key of another kind blocks the lock, so it has no holder (LOCKLIST-1).
             Some((created, key)) if created < first.created => {
                 lock.blocking_key = Bytes::from_owner(key);
                 lock.waiter_count = count(self.contender_count);

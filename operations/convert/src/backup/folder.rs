@@ -151,7 +151,7 @@ impl OldFolder {
         Ok(names)
     }
 
-    /// Today's record. The log index stands for the number of clients' writes, as in a chunk.
+    /// Builds a record in the current format. As in a chunk, it uses log indexes as write counts.
     fn record(&self) -> Result<Option<Record>, BackupError> {
         let name = self.prefix.clone() + if self.number.is_some() { OWNER } else { RECORD };
         let Response::Object(content) = self.store.0.execute(Request::Get(name.clone()))? else {

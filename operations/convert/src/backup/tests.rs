@@ -93,8 +93,8 @@ impl Objects {
     }
 
     fn location(&self) -> Repository {
-        let [current, older] = [false, true]
-            .map(|reads_older| Repository(Rc::new(Reader { objects: self.clone(), reads_older })));
+        let current = Repository(Rc::new(Reader { objects: self.clone(), reads_older: false }));
+        let older = Repository(Rc::new(Reader { objects: self.clone(), reads_older: true }));
         Repository(Rc::new(ConvertingStore::new(current, older)))
     }
 
@@ -147,7 +147,7 @@ fn an_old_folder_is_found_without_its_record() {
     assert_eq!((id, catalog.last_index()), (OLD, 11));
 }
 
-/// CONVERT-8
+/// The cluster ID and the log index must both match (CONVERT-8).
 #[test]
 fn only_its_own_cluster_replaces_an_old_backup_by_continuing_it() {
     for (cluster_id, index, expected) in [
@@ -164,7 +164,7 @@ fn only_its_own_cluster_replaces_an_old_backup_by_continuing_it() {
     }
 }
 
-/// CONVERT-8
+/// The times decide if the indexes cannot (CONVERT-8).
 #[test]
 fn an_old_backup_that_was_continued_after_a_rollback_is_not_replaced() {
     let mut objects = Objects::default();
@@ -190,7 +190,7 @@ fn a_revision_from_before_the_conversion_is_taken_from_the_old_backup() {
     }
 }
 
-/// CONVERT-7
+/// Only new timelines accept writes (CONVERT-7).
 #[test]
 fn an_old_backup_is_read_only() {
     let mut objects = Objects::default();

@@ -94,9 +94,9 @@ pub(super) fn begin(path: &Path) -> io::Result<()> {
 
 /// Moves the files that are left. Returns the folder of the old ones.
 pub(super) fn finish(path: &Path) -> io::Result<PathBuf> {
-    let (steps, kept) = remaining_steps(path)?;
+    let (steps, old_folder) = remaining_steps(path)?;
     steps.iter().try_for_each(Step::perform)?;
-    Ok(kept)
+    Ok(old_folder)
 }
 
 fn first_steps(path: &Path) -> io::Result<Vec<Step>> {
@@ -121,8 +121,8 @@ fn remaining_steps(path: &Path) -> io::Result<(Vec<Step>, PathBuf)> {
     let mut steps = vec![sync()];
     let moving = moving_folder(path);
     // After that folder's rename, all member files in the directory are new ones.
-    let kept = if exists(&moving)? {
-        let kept = unused_folder(path)?;
+    let old_folder = if exists(&moving)? {
+        let old_folder = unused_folder(path)?;
         for name in file_names(path)? {
             let file = path.join(&name);
             // An old spare must never become a segment: its batches have the same key (LOG-7).
@@ -136,8 +136,8 @@ fn remaining_steps(path: &Path) -> io::Result<(Vec<Step>, PathBuf)> {
             }
         }
         steps.extend([Step::Sync(moving.clone()), sync()]);
-        steps.extend([Step::Rename(moving, kept.clone()), sync()]);
-        kept
+        steps.extend([Step::Rename(moving, old_folder.clone()), sync()]);
+        old_folder
     } else {
         numbered_folder(path, folder_count(path)?)
     };
@@ -149,7 +149,7 @@ fn remaining_steps(path: &Path) -> io::Result<(Vec<Step>, PathBuf)> {
     steps.push(sync());
     steps.push(Step::Rename(new_files.join(IDENTITY_FILE), path.join(IDENTITY_FILE)));
     steps.extend([sync(), Step::RemoveFolder(new_files)]);
-    Ok((steps, kept))
+    Ok((steps, old_folder))
 }
 
 /// The sorted names of the files in a folder, without the identity.
@@ -249,12 +249,12 @@ mod tests {
                 return false;
             }
         }
-        let (steps, kept) = remaining_steps(path).unwrap();
-        assert_eq!(kept, path.join("old-format-1"));
+        let (steps, old_folder) = remaining_steps(path).unwrap();
+        assert_eq!(old_folder, path.join("old-format-1"));
         perform(steps)
     }
 
-    /// CONVERT-6, NAMES-1
+    /// Neither an old file nor an operator's file is lost (CONVERT-6, NAMES-1).
     #[test]
     fn a_switch_is_finished_after_a_kill_or_an_error_at_any_step() {
         let mut before = files(&OTHERS, "other");

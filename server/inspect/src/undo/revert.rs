@@ -19,7 +19,7 @@ pub(super) fn find_writes(
     history: &Snapshot<'_>,
     backup: Option<&mut BackupReader>,
 ) -> Result<RevertedWrites, Status> {
-    let shown = operation.shown;
+    let preview = operation.shown;
     let mut writes = OperationWrites::new(operation, range, now);
     if let Some(backup) = backup {
         let result = backup.collect(&mut writes, &|| history.revision);
@@ -28,42 +28,42 @@ pub(super) fn find_writes(
     // The operation may have written more in a gap (UNDO-11).
     if writes.end() < history.revision {
         let cause = format!("the backup lacks revision {}", writes.end().next());
-        return Err(unknown_steps(shown, &cause));
+        return Err(unknown_steps(preview, &cause));
     }
     let revisions = writes.end().next()..=now;
     let keys = history.changed_in(KeyKind::Key, revisions, range, |store, revision| {
         writes.admit(store, revision)
     })?;
-    let mut reverted = writes.finish().map_err(|error| refused(shown, error))?;
+    let mut reverted = writes.finish().map_err(|error| refused(preview, error))?;
     reverted.keys.extend(keys);
     Ok(reverted)
 }
 
-fn refused(shown: Revision, error: RevertError) -> Status {
+fn refused(preview: Revision, error: RevertError) -> Status {
     match error {
         RevertError::UnknownSteps => unknown_steps(
-            shown,
+            preview,
             "a restore from a snapshot loses that, and before `quoratectl upgrade finish` so does a \
              restart. Try another member",
         ),
         RevertError::NoSuchOperation(id) => Status::not_found(format!(
-            "found no write of operation {id} after revision {shown}: check both numbers and the \
+            "found no write of operation {id} after revision {preview}: check both numbers and the \
              prefix. A restore from a snapshot loses the IDs of operations"
         )),
         RevertError::Ambiguous(ids) => {
             let flags: String = ids.iter().map(|id| format!("--operation {id}, or ")).collect();
             Status::failed_precondition(format!(
-                "several undos or bulk writes began after revision {shown}: select one with \
+                "several undos or bulk writes began after revision {preview}: select one with \
                  {flags}--prefix"
             ))
         }
     }
 }
 
-fn unknown_steps(shown: Revision, cause: &str) -> Status {
+fn unknown_steps(preview: Revision, cause: &str) -> Status {
     Status::out_of_range(format!(
-        "this member no longer knows which writes after revision {shown} belong to that operation: \
-         {cause}. `quoratectl undo --to {shown} --prefix PREFIX` also reverts them, but with all \
+        "this member no longer knows which writes after revision {preview} belong to that operation: \
+         {cause}. `quoratectl undo --to {preview} --prefix PREFIX` also reverts them, but with all \
          that others have written there"
     ))
 }

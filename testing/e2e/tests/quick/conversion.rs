@@ -86,7 +86,7 @@ fn check_majority(sample: &Sample, mut members: [Member; 3]) -> [Member; 3] {
     members
 }
 
-/// CONVERT-3
+/// A member keeps the entries after its commit index (CONVERT-3).
 #[test]
 fn a_write_survives_although_no_running_member_knew_that_it_was_committed() {
     let sample = Sample::unpack(FIRST);
@@ -98,7 +98,7 @@ fn a_write_survives_although_no_running_member_knew_that_it_was_committed() {
     assert!(uncommitted_count(&members[1]) > 0);
 }
 
-/// CONVERT-3
+/// A converted entry keeps its term, so Raft can replace it (CONVERT-3).
 #[test]
 fn a_new_leader_overwrites_the_uncommitted_tail_of_the_old_one() {
     let sample = Sample::unpack(FIRST);
@@ -106,7 +106,7 @@ fn a_new_leader_overwrites_the_uncommitted_tail_of_the_old_one() {
     assert!(uncommitted_count(&old_leader) > 0);
 }
 
-/// CONVERT-3
+/// A converted entry keeps its term, so Raft can commit it (CONVERT-3).
 #[test]
 fn the_old_leader_commits_its_tail_with_a_member_that_is_behind() {
     let sample = Sample::unpack(SECOND);
@@ -115,7 +115,7 @@ fn the_old_leader_commits_its_tail_with_a_member_that_is_behind() {
     assert!(uncommitted_count(&old_leader) > 0);
 }
 
-/// CONVERT-5, CONVERT-6
+/// A refusal changes no file, and a conversion loses none (CONVERT-5, CONVERT-6).
 #[test]
 fn a_member_converts_only_once_its_old_peers_are_stopped_and_keeps_its_files() {
     let sample = Sample::unpack(SECOND);
@@ -146,7 +146,7 @@ fn a_member_converts_only_once_its_old_peers_are_stopped_and_keeps_its_files() {
     quorate(&member, "util verify data").success();
 }
 
-/// CONVERT-4
+/// Damage in the middle of the log is no torn write (CONVERT-4).
 #[test]
 fn a_damaged_directory_is_refused_unchanged_and_can_be_moved_aside() {
     let sample = Sample::unpack(FIRST);
@@ -164,8 +164,10 @@ fn a_damaged_directory_is_refused_unchanged_and_can_be_moved_aside() {
     assert!(files(&member.data_dir()) == before);
 
     assert!(quorate(&member, "util move-aside --data-dir=data").success().contains(KEPT));
-    let kept = files(&member.data_dir().join(KEPT));
-    assert!(kept.len() > 2 && kept.iter().all(|(name, content)| before[name] == *content));
+    let moved_files = files(&member.data_dir().join(KEPT));
+    assert!(
+        moved_files.len() > 2 && moved_files.iter().all(|(name, content)| before[name] == *content)
+    );
     let mut restore = program("quorate");
     restore.args(["restore", "--with-leased-keys", "--from"]).arg(sample.path("snapshot.db"));
     run(restore.arg("--data-dir").arg(member.data_dir())).success();

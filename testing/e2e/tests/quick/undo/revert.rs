@@ -9,8 +9,8 @@ use crate::backup::wait_for_backup;
 
 /// Writes a previewed bulk write in steps, and returns the arguments that revert it.
 fn write_steps(member: &Member, mut request: Value, preview: &Value) -> String {
-    let shown = int(&preview["header"]["revision"]);
-    request["shown_revision"] = shown.into();
+    let preview_revision = int(&preview["header"]["revision"]);
+    request["shown_revision"] = preview_revision.into();
     request["in_steps"] = true.into();
     loop {
         request["next_key"] =
@@ -20,8 +20,8 @@ fn write_steps(member: &Member, mut request: Value, preview: &Value) -> String {
         }
     }
     match preview["operation_id"].as_u64() {
-        Some(id) => format!("undo --revert {shown} --operation {id} --in-steps --yes"),
-        None => format!("undo --revert {shown} --in-steps --yes"),
+        Some(id) => format!("undo --revert {preview_revision} --operation {id} --in-steps --yes"),
+        None => format!("undo --revert {preview_revision} --in-steps --yes"),
     }
 }
 
@@ -89,14 +89,14 @@ fn two_deletions_with_the_same_preview_are_two_operations() {
     for key in ["/a/1", "/a/2", "/b/1", "/b/2"] {
         member.put(key, "1");
     }
-    let shown = member.revision();
+    let preview_revision = member.revision();
     let previews = ["/a/", "/b/"].map(|prefix| member.call("inspect/bulk-write", deletion(prefix)));
     let revert = write_steps(&member, deletion("/a/"), &previews[0]);
     write_steps(&member, deletion("/b/"), &previews[1]);
 
     let rows = ctl(&member, "changes").success();
     assert!(rows.contains("2 keys under /a/") && rows.contains("2 keys under /b/"), "{rows}");
-    let text = ctl(&member, &format!("undo --revert {shown} --yes")).failure();
+    let text = ctl(&member, &format!("undo --revert {preview_revision} --yes")).failure();
     assert!(text.contains(&format!("--operation {}", previews[1]["operation_id"])), "{text}");
     let mistyped = ctl(&member, "undo --revert 2 --operation 1 --yes");
     mistyped.assert_refusal("found no write of operation 1");
@@ -109,12 +109,13 @@ fn steps_on_both_sides_of_a_compaction_are_reverted_from_the_backup() {
     let mut member = start_with_backup("--enable-v2");
     leave_garbage(&member);
     member.put("/a/old", "old");
-    let shown = member.revision();
+    let preview_revision = member.revision();
     let write = |member: &Member, keys: &[&str]| {
         let mut request = import(keys.iter().map(|key| (*key).to_owned()));
         request["import_id"] = 7.into();
         let id = member.call("inspect/bulk-write", request.clone())["operation_id"].clone();
-        let preview = json!({"header": {"revision": shown.to_string()}, "operation_id": id});
+        let preview =
+            json!({"header": {"revision": preview_revision.to_string()}, "operation_id": id});
         write_steps(member, request, &preview)
     };
     let revert = write(&member, &["/a/old", "/a/new"]);
