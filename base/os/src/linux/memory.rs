@@ -10,6 +10,11 @@ use super::usage::memory;
 /// Time after which the limit is read again. A pod can be resized while it runs.
 const MAX_AGE: Duration = Duration::from_secs(10);
 
+/// The limits of a control group of version 1.
+const V1_LIMIT_FILES: &[&str] = &["memory.limit_in_bytes"];
+/// The same for version 2. Beyond `memory.high`, the kernel throttles the process until it stalls.
+const V2_LIMIT_FILES: &[&str] = &["memory.max", "memory.high"];
+
 /// The smallest of the machine's memory and the limits of the process's control groups, in bytes;
 /// `u64::MAX` if they are unknown. The result may be ten seconds old.
 pub fn memory_limit_bytes() -> u64 {
@@ -73,10 +78,10 @@ fn add_group(limit: &mut Limit, root: &Path, line: &str) {
     let Some(path) = fields.next() else {
         return;
     };
-    let (root, file) = if controllers.is_empty() {
-        (root.to_owned(), "memory.max")
+    let (root, files) = if controllers.is_empty() {
+        (root.to_owned(), V2_LIMIT_FILES)
     } else if controllers.split(',').any(|each| each == "memory") {
-        (root.join("memory"), "memory.limit_in_bytes")
+        (root.join("memory"), V1_LIMIT_FILES)
     } else {
         return;
     };
@@ -84,8 +89,10 @@ fn add_group(limit: &mut Limit, root: &Path, line: &str) {
     let above = group.ancestors().take_while(|each| each.starts_with(&root));
     // "max" is no limit. Missing files (the root's, or those of another namespace) set none.
     for directory in above {
-        let bytes = limit.read(directory.join(file)).trim().parse().ok();
-        limit.lower_to(bytes);
+        for file in files {
+            let bytes = limit.read(directory.join(file)).trim().parse().ok();
+            limit.lower_to(bytes);
+        }
     }
 }
 
@@ -105,6 +112,18 @@ mod tests {
         assert_eq!(limit(root.path(), "0::/"), Limit::NONE);
         fs::create_dir(root.path().join("memory.max")).unwrap();
         assert!(!limit(root.path(), "0::/").is_complete);
+    }
+
+    #[test]
+    fn the_lower_of_memory_high_and_memory_max_applies() {
+        let root = tempfile::tempdir().unwrap();
+        fs::create_dir(root.path().join("child")).unwrap();
+        for (high, max) in [("4096\n", "max\n"), ("4096\n", "8192\n"), ("8192\n", "4096\n")] {
+            fs::write(root.path().join("memory.high"), high).unwrap();
+            fs::write(root.path().join("memory.max"), max).unwrap();
+            assert_eq!(limit(root.path(), "0::/").bytes, 4096);
+            assert_eq!(limit(root.path(), "0::/child").bytes, 4096);
+        }
     }
 
     #[test]
