@@ -2,7 +2,6 @@
 //!
 //! The methods that build.rs cuts out of the product belong to these types, and import this module.
 
-use std::marker::PhantomData;
 pub(crate) use std::pin::Pin;
 pub(crate) use std::sync::{Arc, Weak};
 pub(crate) use std::task::{Context, Poll, Waker, ready};
@@ -10,7 +9,7 @@ pub(crate) use std::task::{Context, Poll, Waker, ready};
 use quorate_store::command::{Blob, Put};
 pub(crate) use quorate_store::command::{Operation, Proposal, RequestId};
 use quorate_store::{ClusterTime, Command, CorruptValue, LogPosition, UnixMs};
-pub(crate) use quorate_store::{Requester, Store, Values};
+pub(crate) use quorate_store::{Requester, Store, ValueError, Values};
 pub(crate) use tokio::sync::oneshot;
 
 pub(crate) use crate::error::{TIMED_OUT, Unavailable};
@@ -24,7 +23,7 @@ use crate::segments::Segments;
 use crate::state::State;
 use crate::stubs::crates::quorate_auth::Identities;
 pub(crate) use crate::stubs::crates::quorate_member::{Quarantine, StateMachine};
-pub(crate) use crate::stubs::crates::quorate_net::memory;
+pub(crate) use crate::stubs::crates::quorate_net::memory::CallMemory;
 use crate::stubs::disk::LogQueue;
 use crate::unlocked::Unlocked;
 pub(crate) use crate::values::Waits;
@@ -121,10 +120,9 @@ pub(crate) struct Write<'a> {
     pub(crate) operation: &'a Operation,
 }
 
-#[derive(Default)]
 pub(crate) struct UnadmittedWrite<'a> {
     pub(crate) reply_bytes: u64,
-    _base: PhantomData<&'a Base>,
+    pub(crate) memory: &'a CallMemory<'a>,
 }
 
 impl UnadmittedWrite<'_> {

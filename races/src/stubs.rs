@@ -98,17 +98,18 @@ pub(crate) mod crates {
     pub(crate) mod quorate_net {
         /// Calls never lack memory here. The pool has checks of its own.
         pub(crate) mod memory {
+            use std::marker::PhantomData;
             use std::sync::Arc;
-            use std::task::{Context, Poll};
 
-            pub(crate) use quorate_memory::Purpose;
+            pub(crate) use quorate_memory::{Purpose, Refusal};
 
-            #[derive(Default)]
+            pub(crate) struct CallMemory<'a>(PhantomData<&'a Client>);
+            #[derive(Clone)]
             pub(crate) struct Client;
             pub(crate) struct Reservation;
 
             impl Client {
-                pub(crate) fn current() -> Self {
+                pub(crate) const fn member() -> Self {
                     Self
                 }
 
@@ -123,20 +124,22 @@ pub(crate) mod crates {
                 }
             }
 
-            pub(crate) fn keep() -> Vec<Arc<Reservation>> {
-                Vec::new()
-            }
+            impl CallMemory<'_> {
+                pub(crate) const fn for_member() -> Self {
+                    Self(PhantomData)
+                }
 
-            pub(crate) fn cover_loaded(_bytes: u64) -> Result<(), ()> {
-                Ok(())
-            }
+                pub(crate) fn client(&self) -> &Client {
+                    &Client
+                }
 
-            pub(crate) fn is_short() -> bool {
-                false
-            }
+                pub(crate) fn keep(&self) -> Vec<Arc<Reservation>> {
+                    Vec::new()
+                }
 
-            pub(crate) fn poll_cover(_: &mut Context<'_>) -> Poll<()> {
-                Poll::Ready(())
+                pub(crate) fn cover_loaded(&self, _bytes: u64) -> Result<(), Refusal> {
+                    Ok(())
+                }
             }
         }
     }

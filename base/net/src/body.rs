@@ -16,7 +16,7 @@ use futures_util::FutureExt;
 use http_body_util::BodyExt;
 use hyper::body::Frame;
 
-use crate::memory::{self, Purpose, Refusal, Reservation};
+use crate::memory::{CallMemory, Client, Purpose, Refusal, Reservation};
 
 /// Maximum time between two pieces of a body.
 pub const PAUSE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -74,21 +74,17 @@ pub struct InputBuffer {
     reservation: Reservation,
 }
 
-impl Default for InputBuffer {
-    fn default() -> Self {
-        Self::new(Purpose::Input)
-    }
-}
-
 impl InputBuffer {
     /// An empty buffer for [`Purpose::Input`] or [`Purpose::Renewal`].
-    pub fn new(purpose: Purpose) -> Self {
-        Self { bytes: Vec::new(), start: 0, reservation: Reservation::new(purpose) }
+    pub fn new(client: &Client, purpose: Purpose) -> Self {
+        Self { bytes: Vec::new(), start: 0, reservation: client.reservation(purpose) }
     }
 
     /// Drops all bytes.
     pub fn clear(&mut self) {
-        *self = Self::new(self.reservation.purpose());
+        self.bytes = Vec::new();
+        self.start = 0;
+        self.reservation.clear();
     }
 
     /// Appends a piece. The buffer doubles, but only up to `expected_len` if the piece fits that.
@@ -124,29 +120,33 @@ impl InputBuffer {
     }
 
     /// Removes the first `len` bytes. If they are many, they take the reservation along, and count
-    /// as held by this call.
-    pub fn take(&mut self, len: usize) -> Bytes {
+    /// as held by the call.
+    pub fn take(&mut self, memory: &CallMemory<'_>, len: usize) -> Bytes {
         let rest = &self[len..];
         if len <= MAX_ANONYMOUS_BYTES || len < rest.len() {
             let first = Bytes::copy_from_slice(&self[..len]);
             self.advance(len);
             return first;
         }
-        let mut next = Self { bytes: rest.to_vec(), ..Self::new(self.reservation.purpose()) };
-        if !rest.is_empty() {
-            next.reservation.charge(rest.len() as u64);
-            next.reservation.await_client(true);
+        let rest = rest.to_vec();
+        let bytes = std::mem::replace(&mut self.bytes, rest);
+        let start = std::mem::take(&mut self.start);
+        let mut reservation = self.reservation.take();
+        if !self.bytes.is_empty() {
+            self.reservation.charge(self.bytes.len() as u64);
+            self.reservation.await_client(true);
         }
-        let Self { bytes, start, mut reservation } = std::mem::replace(self, next);
         reservation.await_client(false);
         let reservation = Arc::new(reservation);
-        memory::note_held(&reservation);
+        memory.note_held(&reservation);
         Reservation::attach(reservation, Bytes::from(bytes).slice(start..start + len))
     }
 
     /// Removes all bytes, which then wait until the client has read them.
     pub(crate) fn take_for_client(&mut self) -> Bytes {
-        let Self { bytes, start, mut reservation } = std::mem::take(self);
+        let bytes = std::mem::take(&mut self.bytes);
+        let start = std::mem::take(&mut self.start);
+        let mut reservation = self.reservation.take();
         reservation.await_client(true);
         Reservation::attach(reservation, Bytes::from(bytes).slice(start..))
     }

@@ -24,7 +24,7 @@ use tokio::sync::watch;
 
 use crate::http2::Serving;
 use crate::limits::Role;
-use crate::memory::{ConnectionCharge, Scope};
+use crate::memory::{CallMemory, Client, ConnectionCharge};
 use crate::open::{Counted, OpenConnection};
 use crate::output::{self, Buffered, Paced};
 use crate::port::{Handler, Port, shutdown};
@@ -48,7 +48,7 @@ struct Connection<H> {
     stream: Counted<Stream>,
     /// Input that was read to detect the protocol.
     first: BytesMut,
-    client: Option<ClientCertificate>,
+    certificate: Option<ClientCertificate>,
     port: Arc<Port<H>>,
     stage: Arc<Stage>,
     head_timeout: HeadTimeout,
@@ -97,7 +97,8 @@ pub(crate) async fn serve<H: Handler>(
         Protocol::Http2 => "HTTP/2",
         Protocol::Http1 | Protocol::Tls => "HTTP/1.1",
     });
-    let connection = Connection { stream, first, client, port, stage, head_timeout, stopping };
+    let connection =
+        Connection { stream, first, certificate: client, port, stage, head_timeout, stopping };
     // Over HTTP/1.1, closing the connection is the only way to fail a response that has begun.
     // Each future is boxed, or every connection would have room for the largest.
     match (protocol, role) {
@@ -123,22 +124,23 @@ impl<H: Handler> Connection<H> {
         Future: Send + 'static,
     > + use<H> {
         let port = self.port.clone();
-        let client = self.client.clone();
+        let certificate = self.certificate.clone();
         let stage = self.stage.clone();
         let open = self.stream.open.clone();
         service_fn(move |mut request: Request<Incoming>| {
             open.add_extensions(request.extensions_mut());
-            if let Some(client) = &client {
-                request.extensions_mut().insert(client.clone());
+            if let Some(certificate) = &certificate {
+                request.extensions_mut().insert(certificate.clone());
             }
             let port = port.clone();
             let stage = stage.clone();
+            let client = Client::of(&open);
             stage.request_received();
             async move {
-                let mut memory = Scope::default();
+                let memory = CallMemory::new(&client);
                 let response = {
-                    let response = pin!(port.handler.respond(request.map(Body::new)));
-                    memory.run(pin!(panics::catch_future(&port.counters, response))).await
+                    let response = pin!(port.handler.respond(&memory, request.map(Body::new)));
+                    panics::catch_future(&port.counters, response).await
                 };
                 let response = response.unwrap_or_else(|| panics::response(false));
                 let response = response.map(|body| memory.into_body(body));
@@ -163,7 +165,7 @@ impl<H: Handler> Connection<H> {
         if self.port.role == Role::Client && !Box::pin(self.serve_fast()).await {
             return;
         }
-        let mut charge = ConnectionCharge::default();
+        let mut charge = ConnectionCharge::new(&Client::of(&self.stream.open));
         let service = self.service();
         let from = self.stream.open.address;
         let open = self.stream.open.clone();
@@ -246,13 +248,15 @@ impl<H: Handler> Connection<H> {
     /// the connection is still open.
     async fn serve_fast(&mut self) -> bool {
         let handler = &*self.port.handler;
-        let stream = &mut self.stream;
-        let first = &mut self.first;
-        let client = self.client.as_ref();
-        let stage = &self.stage;
-        let stopping = &self.stopping;
-        let counters = &self.port.counters;
-        let served = fast_path::serve(stream, first, handler, client, stage, counters, stopping);
+        let client = Client::of(&self.stream.open);
+        let session = fast_path::Session {
+            client: &client,
+            certificate: self.certificate.as_ref(),
+            stage: &self.stage,
+            counters: &self.port.counters,
+            stopping: &self.stopping,
+        };
+        let served = fast_path::serve(&mut self.stream, &mut self.first, handler, session);
         let served = served.await.inspect_err(|error| {
             tracing::debug!(%error, from = %self.stream.open.address, "connection closed");
         });
@@ -294,7 +298,10 @@ impl<H: Handler> Connection<H> {
         let role = self.port.role;
         let from = self.stream.open.address;
         let shutdown = async move { shutdown(&mut self.stopping).await };
-        let mut serving = Serving::new(self.stream, self.first, self.port, self.client, shutdown);
+        // The calls borrow the port and the client, and so need not count references to them.
+        let client = Client::of(&self.stream.open);
+        let mut serving =
+            Serving::new(self.stream, self.first, &self.port, &client, self.certificate, shutdown);
         let served = poll_fn(|context| {
             let served = serving.poll(context);
             // Clients may stay idle. On the other ports, only a new request resets the timer, so

@@ -17,7 +17,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::memory::Scope;
+use crate::memory::{CallMemory, Client};
 use crate::port::{Handler, Parsed, shutdown};
 use crate::timeouts::Stage;
 use crate::tls::ClientCertificate;
@@ -29,9 +29,23 @@ pub const MAX_BYTES: usize = 16 << 10;
 /// [`crate::timeouts`] limits its time.
 const REST_TIMEOUT: Duration = Duration::from_millis(200);
 
+/// What the fast path uses of its connection, beside the stream.
+#[derive(Clone, Copy)]
+pub struct Session<'a> {
+    /// For whom the requests reserve memory.
+    pub client: &'a Client,
+    /// The client's certificate, if it has sent one.
+    pub certificate: Option<&'a ClientCertificate>,
+    /// Updated for each request.
+    pub stage: &'a Stage,
+    /// Counts panics.
+    pub counters: &'a Counters,
+    /// True once the server stops.
+    pub stopping: &'a watch::Receiver<bool>,
+}
+
 /// Serves the requests in `input` and those that arrive after them. Stops at the first request that
-/// the handler declines, and leaves it in `input`. Updates `stage` for each request. Returns false
-/// if the connection has ended.
+/// the handler declines, and leaves it in `input`. Returns false if the connection has ended.
 ///
 /// # Errors
 /// When the connection breaks.
@@ -39,11 +53,9 @@ pub async fn serve<S: AsyncRead + AsyncWrite + Unpin, H: Handler>(
     stream: &mut S,
     input: &mut BytesMut,
     handler: &H,
-    client: Option<&ClientCertificate>,
-    stage: &Stage,
-    counters: &Counters,
-    stopping: &watch::Receiver<bool>,
+    session: Session<'_>,
 ) -> io::Result<bool> {
+    let Session { client, certificate, stage, counters, stopping } = session;
     let mut stopped = stopping.clone();
     let mut shutdown = pin!(shutdown(&mut stopped));
     let is_last = || *stopping.borrow();
@@ -55,10 +67,11 @@ pub async fn serve<S: AsyncRead + AsyncWrite + Unpin, H: Handler>(
                 Parsed::Complete(request, length) => {
                     stage.request_received();
                     input.advance(length);
-                    let mut memory = Scope::default();
+                    let memory = CallMemory::new(client);
                     let response = {
-                        let response = pin!(handler.respond_fast(request, client, is_last));
-                        memory.run(pin!(panics::catch_future(counters, response))).await
+                        let response =
+                            pin!(handler.respond_fast(&memory, request, certificate, is_last));
+                        panics::catch_future(counters, response).await
                     };
                     let Some((head, body)) = response else {
                         send(stream, panics::raw_response(), None, memory).await?;
@@ -117,7 +130,7 @@ async fn send<S: AsyncWrite + Unpin>(
     stream: &mut S,
     mut output: Vec<u8>,
     body: Option<Body>,
-    mut memory: Scope,
+    memory: CallMemory<'_>,
 ) -> io::Result<()> {
     let Some(body) = body else {
         stream.write_all(&memory.hand_over(output.into())).await?;

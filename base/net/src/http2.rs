@@ -30,18 +30,16 @@ use std::task::{Context, Poll, Waker, ready};
 
 use axum_core::body::Body;
 use bytes::{Bytes, BytesMut};
-use futures_util::FutureExt as _;
 use http::{Method, Response, StatusCode};
 use quorate_http2::{Connection, ConnectionLimits, Event, Reason, Request};
 use quorate_planted::test_assert;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::limits::Role;
-use crate::memory::{ALLOWANCE_BYTES, ConnectionCharge, Purpose};
+use crate::memory::{ALLOWANCE_BYTES, CallMemory, Client, ConnectionCharge, Purpose};
 use crate::open::Counted;
 use crate::port::{CallResponse, Handler, Port};
 use crate::tls::{ClientCertificate, Stream};
-use crate::turns::without_long_reads;
 use crate::{guard, panics};
 use body::BodySender;
 use buffered::{LONG_READ_BYTES, Reserve};
@@ -75,7 +73,7 @@ const MAX_EXPECTED: usize = 32;
 const SLICES: usize = 64;
 
 /// A connection and the calls on it.
-pub(crate) struct Serving<H: Handler> {
+pub(crate) struct Serving<'a, H: Handler> {
     http2: Connection,
     stream: Counted<Stream>,
     /// Whether the stream must be flushed: TLS may still buffer written bytes.
@@ -88,11 +86,13 @@ pub(crate) struct Serving<H: Handler> {
     progress: u64,
     /// Requests whose messages are expected in the same read.
     expected: Vec<(u32, H::Method, Arc<Request>)>,
-    calls: BTreeMap<u32, Call>,
+    calls: BTreeMap<u32, Call<'a>>,
     /// Calls that wait until the client reads responses.
     delayed: BTreeSet<u32>,
     /// Long reads that wait for the same (CALLS-2).
     paused: BTreeSet<u32>,
+    /// Their wakers, except the calls' own: resuming a call polls it anyway.
+    paused_wakers: BTreeMap<u32, Vec<Waker>>,
     reserve: Reserve,
     /// The memory of all calls, and that of the urgent ones.
     call_bytes: u64,
@@ -101,8 +101,9 @@ pub(crate) struct Serving<H: Handler> {
     wakers: Wakers,
     /// Calls that are to be polled.
     woken: Vec<u32>,
-    port: Arc<Port<H>>,
-    client: Option<ClientCertificate>,
+    port: &'a Port<H>,
+    client: &'a Client,
+    certificate: Option<ClientCertificate>,
     /// Ready when the server stops. It uses the waker of stream 0, which no call has.
     shutdown: Option<(Shutdown, Arc<CallWaker>)>,
 }
@@ -120,15 +121,16 @@ thread_local! {
     static BUFFERS: Cell<Buffers> = const { Cell::new(Buffers { input: Vec::new(), output: Vec::new() }) };
 }
 
-impl<H: Handler> Serving<H> {
+impl<'a, H: Handler> Serving<'a, H> {
     /// `first` contains the bytes that were already read from the connection. Once `shutdown` is
     /// ready, no more requests are accepted, and the connection ends when all open requests are
     /// answered.
     pub(crate) fn new(
         stream: Counted<Stream>,
         first: BytesMut,
-        port: Arc<Port<H>>,
-        client: Option<ClientCertificate>,
+        port: &'a Port<H>,
+        client: &'a Client,
+        certificate: Option<ClientCertificate>,
         shutdown: impl Future<Output = ()> + Send + 'static,
     ) -> Self {
         let mut wakers = Wakers::default();
@@ -151,15 +153,17 @@ impl<H: Handler> Serving<H> {
             calls: BTreeMap::new(),
             delayed: BTreeSet::new(),
             paused: BTreeSet::new(),
+            paused_wakers: BTreeMap::new(),
             reserve: Reserve::default(),
             call_bytes: 0,
             urgent_bytes: 0,
-            charge: ConnectionCharge::default(),
+            charge: ConnectionCharge::new(client),
             shutdown: Some((shutdown, wakers.get(0))),
             wakers,
             woken: vec![0],
             port,
             client,
+            certificate,
         }
     }
 
@@ -274,6 +278,7 @@ impl<H: Handler> Serving<H> {
             && let Some(stream) = self.next_long_read()
         {
             self.paused.remove(&stream);
+            self.paused_wakers.remove(&stream).into_iter().flatten().for_each(Waker::wake);
             self.poll_call(stream);
         }
     }
@@ -389,19 +394,25 @@ impl<H: Handler> Serving<H> {
         let message = Bytes::copy_from_slice(message);
         // A write keeps its request and its proposal.
         let size = CallSize { bytes: UNARY_BYTES + 2 * message.len() as u64, is_urgent: true };
-        let handler = &self.port.handler;
-        let call = || -> ResponseFuture {
-            let called = handler.call(method, request, self.client.as_ref(), message);
-            // Not an `async` block, which would have room for the large future twice.
-            Box::pin(called.map(|response| match response {
-                CallResponse::Message(message) => Encoded::Message(message),
-                CallResponse::Http(response) => Encoded::new(response, true, false),
-            }))
+        let handler = &*self.port.handler;
+        let client = self.client;
+        let certificate = self.certificate.as_ref();
+        let call = || -> ResponseFuture<'a> {
+            let admitted = match handler.admit(method, request, certificate) {
+                Ok(admitted) => admitted,
+                Err(refusal) => return Encoded::ready(*refusal, client, true),
+            };
+            Box::pin(async move {
+                let memory = CallMemory::with_backpressure(client);
+                let response = handler.call(&memory, method, admitted, message).await;
+                match response {
+                    CallResponse::Message(message) => Encoded::Message(memory.hand_over(message)),
+                    CallResponse::Http(response) => Encoded::new(response, memory, true, false),
+                }
+            })
         };
-        let Ok(handling) = panics::catch(&self.port.counters, call) else {
-            let failed = Encoded::new(panics::response(true), true, false);
-            return self.start(stream, Box::pin(std::future::ready(failed)), true, None, size);
-        };
+        let handling = panics::catch(&self.port.counters, call)
+            .unwrap_or_else(|_| Encoded::ready(panics::response(true), client, true));
         self.start(stream, handling, true, None, size);
     }
 
@@ -412,15 +423,16 @@ impl<H: Handler> Serving<H> {
         let (sender, body) = if ended {
             (None, Body::empty())
         } else {
-            let (sender, body) = body::channel(purpose);
+            let (sender, body) = body::channel(self.client, purpose);
             (Some(sender), Body::new(body))
         };
-        let handler = self.port.handler.clone();
+        let handler = &*self.port.handler;
+        let client = self.client;
         let is_grpc = is_grpc(head);
         let mut request = convert::request(head, body);
         if let Some(request) = &mut request {
-            if let Some(client) = &self.client {
-                request.extensions_mut().insert(client.clone());
+            if let Some(certificate) = &self.certificate {
+                request.extensions_mut().insert(certificate.clone());
             }
             self.stream.open.add_extensions(request.extensions_mut());
         }
@@ -429,13 +441,15 @@ impl<H: Handler> Serving<H> {
         let bytes = STREAM_BYTES + (head.path().len() + fields.sum::<usize>()) as u64;
         guard::note_growth(&self.port.counters, bytes);
         let handling = async move {
+            let memory = CallMemory::with_backpressure(client);
             let Some(request) = request else {
                 let mut bad = Response::new(Body::empty());
                 *bad.status_mut() = StatusCode::BAD_REQUEST;
-                return Encoded::new(bad, false, false);
+                return Encoded::new(bad, memory, false, false);
             };
             let is_head = request.method() == Method::HEAD;
-            Encoded::new(handler.respond(request).await, is_grpc, is_head)
+            let response = handler.respond(&memory, request).await;
+            Encoded::new(response, memory, is_grpc, is_head)
         };
         self.start(stream, Box::pin(handling), is_grpc, sender, CallSize { bytes, is_urgent });
     }
@@ -443,7 +457,7 @@ impl<H: Handler> Serving<H> {
     fn start(
         &mut self,
         stream: u32,
-        handling: ResponseFuture,
+        handling: ResponseFuture<'a>,
         is_grpc: bool,
         body: Option<BodySender>,
         size: CallSize,
@@ -506,10 +520,20 @@ impl<H: Handler> Serving<H> {
         let http2 = &mut self.http2;
         let counters = &self.port.counters;
         let had_room = http2.buffered() < LONG_READ_BYTES;
-        let (polled, is_paused) = if may_read_long || call.is_continuous() {
-            (call.poll(http2, stream, counters), false)
+        let polled = if may_read_long || call.is_continuous() {
+            call.poll(http2, stream, counters, self.client)
         } else {
-            without_long_reads(|| call.poll(http2, stream, counters))
+            let gate = &self.stream.open.gate;
+            let (polled, wakers) =
+                gate.close_during(|| call.poll(http2, stream, counters, self.client));
+            if !wakers.is_empty() {
+                self.paused.insert(stream);
+                let own = Waker::from(call.waker.clone());
+                for waker in wakers.into_iter().filter(|waker| !waker.will_wake(&own)) {
+                    self.paused_wakers.entry(stream).or_default().push(waker);
+                }
+            }
+            polled
         };
         // If this poll crossed a threshold, the reserve starts after its output (see `Reserve`).
         if had_room {
@@ -520,8 +544,6 @@ impl<H: Handler> Serving<H> {
         }
         if polled.is_ready() {
             self.end(stream);
-        } else if is_paused {
-            self.paused.insert(stream);
         }
     }
 
@@ -532,7 +554,9 @@ impl<H: Handler> Serving<H> {
             self.urgent_bytes -= call.size.urgent_bytes();
             self.wakers.put_back(call.waker);
             self.delayed.remove(&stream);
-            self.paused.remove(&stream);
+            if self.paused.remove(&stream) {
+                self.paused_wakers.remove(&stream);
+            }
         }
     }
 

@@ -2,10 +2,12 @@
 //!
 //! Independent of the APIs and of the member. [`accept()`] serves the connections of a
 //! [`Listener`]; the [`Handler`] of their [`Port`] answers the requests. [`turns`] keeps long reads
-//! from delaying other requests, and [`memory`] from taking more than there is. If memory runs out
-//! nevertheless, [`guard_memory`] closes connections.
+//! from delaying other requests, [`backpressure`] from filling their connection, and [`memory`]
+//! from taking more than there is. If memory runs out nevertheless, [`guard_memory`] closes
+//! connections.
 
 mod accept;
+pub mod backpressure;
 pub mod body;
 mod connection;
 mod counters;

@@ -17,6 +17,7 @@ use quorate_metrics::Counter;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::AbortHandle;
 
+use crate::backpressure::Gate;
 use crate::pool::Pool;
 use crate::timeouts::Stage;
 use crate::tls::{ProvedSecret, Secured, Stream, split};
@@ -29,7 +30,8 @@ pub(crate) const SOCKET_BYTES: u64 = 4 << 10;
 const MAX_INPUT_BYTES: u64 = 1 << 20;
 
 tokio::task_local! {
-    /// The connection that this task serves.
+    /// The connection that this task serves, for logs, metrics and checks of its address. Memory is
+    /// reserved through [`crate::memory::CallMemory`] instead.
     pub static CONNECTION: Arc<OpenConnection>;
 }
 
@@ -72,6 +74,7 @@ pub struct OpenConnection {
     /// Where its calls reserve memory, and how many bytes they have.
     pub(crate) pool: Arc<Pool<OpenConnection>>,
     pub(crate) reserved_bytes: AtomicU64,
+    pub(crate) gate: Gate,
     /// HTTP/1.1 or HTTP/2, once that is known.
     pub protocol: OnceLock<&'static str>,
     pub(crate) is_tls: AtomicBool,
@@ -105,6 +108,7 @@ impl OpenConnection {
             common_name: OnceLock::new(),
             pool,
             reserved_bytes: AtomicU64::new(0),
+            gate: Gate::default(),
             protocol: OnceLock::new(),
             is_tls: AtomicBool::new(false),
             has_proved_secret: AtomicBool::new(false),

@@ -10,7 +10,7 @@ use http::{Request, Response};
 use tokio::sync::{Semaphore, watch};
 
 use crate::limits::{self, Role};
-use crate::memory::Purpose;
+use crate::memory::{CallMemory, Purpose};
 use crate::tls::{ClientCertificate, Tls};
 use crate::{Counters, OpenConnections, RecentErrors};
 
@@ -18,15 +18,21 @@ use crate::{Counters, OpenConnections, RecentErrors};
 ///
 /// Every request can be answered by [`Self::respond`]. On ports for clients, the most frequent ones
 /// are read and answered as raw bytes: gRPC calls by [`Self::call`], small requests over HTTP/1.1
-/// by [`Self::respond_fast`].
+/// by [`Self::respond_fast`]. Each gets the memory of its call.
 pub trait Handler: Send + Sync + 'static {
     /// A unary gRPC method.
     type Method: Copy + Send;
+    /// What [`Self::call`] needs of the head of its request.
+    type Admitted: Send;
     /// A request over HTTP/1.1 that is answered as raw bytes.
     type FastRequest: Send;
 
     /// Answers a request.
-    fn respond(&self, request: Request<Body>) -> impl Future<Output = Response<Body>> + Send;
+    fn respond(
+        &self,
+        memory: &CallMemory<'_>,
+        request: Request<Body>,
+    ) -> impl Future<Output = Response<Body>> + Send;
 
     /// Whether connections may use HTTP/2. If not, gRPC clients choose another server.
     fn accepts_http2(&self) -> bool {
@@ -41,14 +47,25 @@ pub trait Handler: Send + Sync + 'static {
         Purpose::Input
     }
 
-    /// Answers a gRPC call. `message` includes the header of its gRPC frame.
-    fn call(
-        self: &Arc<Self>,
+    /// Reads the head of a gRPC call, which the call's future cannot borrow.
+    ///
+    /// # Errors
+    /// The response that refuses the call.
+    fn admit(
+        &self,
         method: Self::Method,
         request: &quorate_http2::Request,
         client: Option<&ClientCertificate>,
+    ) -> Result<Self::Admitted, Box<Response<Body>>>;
+
+    /// Answers a gRPC call. `message` includes the header of its gRPC frame.
+    fn call(
+        &self,
+        memory: &CallMemory<'_>,
+        method: Self::Method,
+        admitted: Self::Admitted,
         message: Bytes,
-    ) -> impl Future<Output = CallResponse> + Send + use<Self>;
+    ) -> impl Future<Output = CallResponse> + Send;
 
     /// Reads the first request of `input`.
     fn parse_fast(&self, input: &[u8]) -> Parsed<Self::FastRequest>;
@@ -57,6 +74,7 @@ pub trait Handler: Send + Sync + 'static {
     /// returns whether the connection closes after this response.
     fn respond_fast(
         &self,
+        memory: &CallMemory<'_>,
         request: Self::FastRequest,
         client: Option<&ClientCertificate>,
         is_last: impl Fn() -> bool + Send,

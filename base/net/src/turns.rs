@@ -2,7 +2,7 @@
 //! however many there are.
 //!
 //! One thread serves many connections, and its runtime polls their tasks in the order of their
-//! wake-ups. So a long read calls [`long_read_turn`] before each step, and all other tasks run
+//! wake-ups. So a long read calls [`thread_turn`] before each step, and all other tasks run
 //! between two steps. The queue belongs to the thread, so the tasks of connections need a runtime
 //! that keeps them on one thread.
 //!
@@ -10,11 +10,8 @@
 
 mod queue;
 
-use std::cell::{Cell, RefCell};
-use std::future::poll_fn;
+use std::cell::RefCell;
 use std::net::IpAddr;
-use std::pin::pin;
-use std::task::Poll;
 
 use tokio::sync::oneshot;
 use tokio::task::yield_now;
@@ -34,52 +31,14 @@ type Waiting = FairQueue<Waiter, oneshot::Sender<()>>;
 thread_local! {
     /// The tasks that wait for their turn on this thread, or `None` if the next one need not wait.
     static WAITING: RefCell<Option<Waiting>> = const { RefCell::new(None) };
-    static GATE: Cell<Gate> = const { Cell::new(Gate::Open) };
-}
-
-/// Whether the call that is being polled may continue a long read.
-#[derive(Clone, Copy, Eq, PartialEq)]
-enum Gate {
-    Open,
-    Closed,
-    /// Closed, and the call waits at it.
-    Reached,
-}
-
-/// Runs `poll` such that it stops at [`long_read_turn`]. Also returns whether it has stopped there:
-/// nothing wakes such a call, so the caller must poll it again when its response has room.
-pub(crate) fn without_long_reads<T>(poll: impl FnOnce() -> T) -> (T, bool) {
-    // A guard, so that a panicking call does not leave the gate closed for the whole thread.
-    struct Reopen;
-    impl Drop for Reopen {
-        fn drop(&mut self) {
-            GATE.set(Gate::Open);
-        }
-    }
-    let _reopen = Reopen;
-    GATE.set(Gate::Closed);
-    (poll(), is_paused())
-}
-
-/// Whether the call that is being polled has stopped at [`long_read_turn`].
-#[inline]
-fn is_paused() -> bool {
-    GATE.get() == Gate::Reached
 }
 
 /// Gives the waiting reads their turns, in a task of its own: a connection's tasks may pause while
 /// its client does not read.
 struct Turns;
 
-/// Waits until this thread can begin another long read. Also waits while the client leaves too much
-/// of this connection's responses unread (CALLS-2). A read that may wait needs [`while_room`], too.
-pub async fn long_read_turn() {
-    thread_turn().await;
-    // Checked after the turn, because the reads before this one may have filled the connection.
-    response_room().await;
-}
-
-/// The first part of [`long_read_turn`]: waits for the other long reads of this thread.
+/// Waits for the other long reads of this thread. A read whose response may be long calls
+/// [`crate::backpressure::long_read_turn`] instead.
 ///
 /// Between two of them, the thread looks for new input and runs all tasks that are ready.
 pub async fn thread_turn() {
@@ -110,35 +69,6 @@ fn request_turn(waiter: Waiter) -> Option<oneshot::Receiver<()>> {
         tokio::spawn(Turns.run());
     }
     turn
-}
-
-/// Whether [`response_room`] would return at once.
-#[inline]
-pub fn has_response_room() -> bool {
-    GATE.get() == Gate::Open
-}
-
-/// The second part of [`long_read_turn`]: waits until the connection has room for a long response.
-pub async fn response_room() {
-    let gate = poll_fn(|_| match GATE.get() {
-        Gate::Open => Poll::Ready(()),
-        Gate::Closed | Gate::Reached => {
-            GATE.set(Gate::Reached);
-            Poll::Pending
-        }
-    });
-    gate.await;
-}
-
-/// Runs a long read that may have to wait, for example for the disk. If other reads fill the
-/// connection meanwhile, it is dropped with all that it has loaded, and `None` is returned
-/// (CALLS-2). The caller then waits for [`response_room`], and begins again.
-pub async fn while_room<T>(read: impl Future<Output = T>) -> Option<T> {
-    let mut read = pin!(read);
-    let gated = poll_fn(|context| {
-        if has_response_room() { read.as_mut().poll(context).map(Some) } else { Poll::Ready(None) }
-    });
-    gated.await
 }
 
 impl Turns {
@@ -185,7 +115,7 @@ mod tests {
             let reads = (0..10).map(|_| {
                 let other_polls = other_polls.clone();
                 spawn_local(async move {
-                    long_read_turn().await;
+                    thread_turn().await;
                     other_polls.get()
                 })
             });
@@ -212,34 +142,15 @@ mod tests {
         assert!(flood.len() > 990, "{}", flood.len());
     }
 
-    /// CALLS-2
-    #[test]
-    fn a_waiting_read_is_dropped_if_its_connection_fills_up() {
-        for is_full in [false, true] {
-            let (disk, loaded) = oneshot::channel();
-            let mut read = pin!(while_room(loaded));
-            assert!(read.as_mut().now_or_never().is_none());
-            let piece = Rc::new(());
-            disk.send(piece.clone()).expect("the read waits");
-            if is_full {
-                let (polled, _) = without_long_reads(|| read.as_mut().now_or_never());
-                assert!(matches!(polled, Some(None)));
-                assert_eq!(Rc::strong_count(&piece), 1, "the piece is freed");
-            } else {
-                assert!(matches!(read.now_or_never(), Some(Some(Ok(_)))));
-            }
-        }
-    }
-
     #[tokio::test]
     async fn a_read_that_does_not_use_its_turn_delays_nobody() {
-        long_read_turn().await;
-        let mut paused = Box::pin(long_read_turn());
-        let mut left = Box::pin(long_read_turn());
+        thread_turn().await;
+        let mut paused = Box::pin(thread_turn());
+        let mut left = Box::pin(thread_turn());
         assert!(paused.as_mut().now_or_never().is_none());
         assert!(left.as_mut().now_or_never().is_none());
         drop(left);
-        long_read_turn().await;
+        thread_turn().await;
         paused.await;
     }
 }

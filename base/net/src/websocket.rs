@@ -6,7 +6,6 @@
 //! Source: RFC 6455; docs/spec/v3-api.md §1.4.
 
 use std::future::poll_fn;
-use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 
@@ -27,7 +26,7 @@ use tokio_websockets::{CloseCode, Config, Error, Limits, Message, ServerBuilder}
 
 use crate::OpenConnection;
 use crate::body::InputBuffer;
-use crate::memory::{ALLOWANCE_BYTES, Purpose, Reservation, Scope};
+use crate::memory::{ALLOWANCE_BYTES, CallMemory, Client, Purpose, Reservation};
 use crate::port::{Handler, shutdown};
 use crate::timeouts::{CLOSE_TIMEOUT, HeadTimeout, close_with};
 
@@ -99,12 +98,13 @@ impl Session {
         let (sender, mut lines) = mpsc::channel(1);
         let body = stream::poll_fn(move |context| lines.poll_recv(context));
         let request = call.head.map(|()| Body::from_stream(body.map(Ok::<Bytes, !>)));
+        let client = Client::of(&self.open);
         let close = tokio::select! {
             close = receive(&mut source, sender, call.has_many_messages, &self.open) => close,
             close = async {
-                let mut memory = Scope::default();
-                let response = memory.run(pin!(handler.respond(request))).await;
-                send(memory.into_body(response.into_body()), &mut sink).await
+                let memory = CallMemory::new(&client);
+                let response = handler.respond(&memory, request).await;
+                send(&client, memory.into_body(response.into_body()), &mut sink).await
             } => close,
             // A watch has this long to send its last error.
             () = async { shutdown(&mut self.stopping).await; sleep(CLOSE_TIMEOUT).await } => {
@@ -125,12 +125,13 @@ async fn receive(
     messages: &mut (impl Stream<Item = Result<Message, Error>> + Unpin),
     sender: mpsc::Sender<Bytes>,
     has_many_messages: bool,
-    open: &OpenConnection,
+    open: &Arc<OpenConnection>,
 ) -> Message {
+    let client = Client::of(open);
     let mut sender = Some(sender);
     let mut pause = HeadTimeout::default();
-    let mut arriving = Reservation::new(Purpose::Input);
-    let mut buffer = Reservation::new(Purpose::Resident);
+    let mut arriving = client.reservation(Purpose::Input);
+    let mut buffer = client.reservation(Purpose::Resident);
     // What `sent_bytes` reaches at least once the last pong is sent.
     let mut pongs_end = 0;
     loop {
@@ -176,7 +177,7 @@ async fn receive(
             let mut line = Bytes::from([&message.as_payload()[..], b"\n"].concat());
             if len > ALLOWANCE_BYTES {
                 // The copy takes its part of the reservation along.
-                let mut copy = Reservation::new(Purpose::Input);
+                let mut copy = client.reservation(Purpose::Input);
                 copy.charge(len);
                 arriving.shrink(len);
                 line = Reservation::attach(copy, line);
@@ -192,9 +193,9 @@ async fn receive(
 }
 
 /// Sends each line of `body` as a message. Returns the close frame that ends the connection.
-async fn send(mut body: Body, sink: &mut (impl Sink<Message> + Unpin)) -> Message {
+async fn send(client: &Client, mut body: Body, sink: &mut (impl Sink<Message> + Unpin)) -> Message {
     // The pieces of a line that has several.
-    let mut pieces = InputBuffer::default();
+    let mut pieces = InputBuffer::new(client, Purpose::Input);
     let mut has_ended = false;
     while !has_ended {
         let mut line = match body.frame().await {

@@ -206,6 +206,7 @@ pub use lease::{Lease, LeaseTime};
 pub use load::{Loader, key_versions};
 pub use member::{ClusterSize, MemberChange, MemberInfo, Role, StorageId};
 pub use membership::Membership;
+pub use quorate_memory::Refusal as MemoryRefusal;
 pub use quota::{CHANGE_MEMORY_BYTES, key_memory_bytes};
 pub use range::{Bounds, KeyEnd, KeyRange};
 pub use read::{RangeRows, ReadError, Row};

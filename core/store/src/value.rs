@@ -9,6 +9,7 @@ use core::fmt;
 use core::ops::Deref;
 
 use bytes::Bytes;
+use quorate_memory::Refusal as MemoryRefusal;
 
 use crate::request_id::RequestId;
 use crate::{Key, Revision};
@@ -226,6 +227,8 @@ pub enum BytesError {
     Missing,
     /// The bytes are not in memory, and this reader must not wait for the disk.
     NotResident,
+    /// The reader has no memory for what it makes of the bytes.
+    NoMemory(MemoryRefusal),
 }
 
 /// A missing or corrupt value.
@@ -253,7 +256,7 @@ pub enum ValueError {
     /// See [`BytesError::NotResident`].
     #[error("the value at offset {} of segment {} is not in memory", .0.offset, .0.segment)]
     NotResident(ValueAt),
-    /// The reader has no memory for a copy. The store itself never returns this.
-    #[error("not enough memory for the response")]
-    NoMemory,
+    /// The reader has no memory to load the value, or for a copy. The store only passes this on.
+    #[error(transparent)]
+    NoMemory(#[from] MemoryRefusal),
 }

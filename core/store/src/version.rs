@@ -375,6 +375,7 @@ impl KeyVersion {
             // last.
             Ok(bytes) if Value::verifies(&at, &bytes) => Ok(bytes),
             Err(BytesError::NotResident) => Err(ValueError::NotResident(at)),
+            Err(BytesError::NoMemory(refusal)) => Err(ValueError::NoMemory(refusal)),
             Ok(_) | Err(BytesError::Missing) => {
                 let key = Key::from(key);
                 let revision = self.revision();

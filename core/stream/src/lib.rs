@@ -131,7 +131,6 @@ pub use keep_alive::{KeepAliveLimits, KeepAliveStream, RenewalBatch};
 pub use limits::{Next, WatchLimits};
 pub use messages::{
     Content, Create, CreateError, Event, EventSource, NO_WATCHER, Output, Request, Response,
-    Shortage,
 };
 pub use tree_hub::TreeHub;
 pub use tree_watch::{TreeEnd, TreeMode, TreeOutput, TreeRequest, TreeTask, TreeWatch};

@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use quorate_store::{
-    Auth, Change, KeyRange, Refusal, Requester, Revision, Store, ValueError, Values,
+    Auth, Change, KeyRange, MemoryRefusal, Refusal, Requester, Revision, Store, ValueError, Values,
 };
 
 /// Watch id of responses without a watcher: refused creations, and responses to progress requests.
@@ -98,6 +98,8 @@ pub enum Content<'a> {
     TooLarge {
         /// The revision of that response.
         revision: Revision,
+        /// How much it needs, and how much the client may have.
+        refusal: MemoryRefusal,
     },
 }
 
@@ -115,16 +117,7 @@ pub enum CreateError {
     /// Another watcher of the stream has the id.
     DuplicateId,
     /// There is no memory for another watcher.
-    NoMemory,
-}
-
-/// Why there is no memory for events.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Shortage {
-    /// Others hold it now.
-    Temporary,
-    /// The client may never have that much.
-    Permanent,
+    NoMemory(MemoryRefusal),
 }
 
 /// An encoded event.
@@ -154,10 +147,12 @@ pub trait Output {
     /// Identifies the client; `None` if its token is invalid or has expired.
     fn identify(&self, auth: &Auth) -> Option<Requester>;
 
-    /// Whether there is memory for watchers of `bytes` in all. It stays reserved until the next
-    /// call.
-    fn reserve_watchers(&mut self, _bytes: usize) -> bool {
-        true
+    /// Reserves memory for watchers of `bytes` in all, until the next call.
+    ///
+    /// # Errors
+    /// If they do not fit now.
+    fn reserve_watchers(&mut self, _bytes: usize) -> Result<(), MemoryRefusal> {
+        Ok(())
     }
 
     /// The memory that the event of a change takes until it is sent, in bytes. Reads no value.
@@ -170,8 +165,8 @@ pub trait Output {
     /// then waits for the memory, and repeats the step.
     ///
     /// # Errors
-    /// See [`Shortage`].
-    fn reserve(&mut self, _bytes: u64) -> Result<(), Shortage> {
+    /// If others hold the memory now, or the client may never have that much.
+    fn reserve(&mut self, _bytes: u64) -> Result<(), MemoryRefusal> {
         Ok(())
     }
 

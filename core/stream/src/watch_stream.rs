@@ -302,9 +302,8 @@ impl WatchStream {
         // The store is locked, so no change falls between the registration and its revision.
         let registration = self.inbox.register(&options.range, id);
         let mut watcher = Watcher::new(options, registration, store.revision());
-        if !output.reserve_watchers(self.memory_bytes + watcher.memory_bytes()) {
-            return Err(CreateError::NoMemory);
-        }
+        let reserved = output.reserve_watchers(self.memory_bytes + watcher.memory_bytes());
+        reserved.map_err(CreateError::NoMemory)?;
         // An incomplete copy cancels the watcher when it first reads.
         if watcher.is_replaying || store.is_incomplete() {
             self.queue.push(id, &mut watcher);
@@ -333,7 +332,8 @@ impl WatchStream {
                 !self.watchers.is_empty() || self.memory_bytes == 0,
                 "only watchers count towards the memory"
             );
-            output.reserve_watchers(self.memory_bytes);
+            // A reservation that shrinks is never refused.
+            let _ = output.reserve_watchers(self.memory_bytes);
             send(output, id, header, reason);
         }
     }
@@ -373,8 +373,8 @@ impl WatchStream {
                     let reason = Content::Compacted(revision);
                     self.cancel(id, Revision::ZERO, reason, reading.output);
                 }
-                Ok(Position::TooLarge) => {
-                    let reason = Content::TooLarge { revision: watcher.next };
+                Ok(Position::TooLarge(refusal)) => {
+                    let reason = Content::TooLarge { revision: watcher.next, refusal };
                     self.cancel(id, Revision::ZERO, reason, reading.output);
                 }
                 // Send the events of the other watchers. This one is the first next time.

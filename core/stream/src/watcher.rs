@@ -11,11 +11,13 @@
 use std::num::NonZeroU64;
 
 use quorate_planted::{planted, test_assert};
-use quorate_store::{Change, KeyKind, Revision, Store, ValueError, Values, prefetch};
+use quorate_store::{
+    Change, KeyKind, MemoryRefusal, Revision, Store, ValueError, Values, prefetch,
+};
 
 use crate::hub::Registration;
 use crate::limits::WatchLimits;
-use crate::messages::{Content, Create, Event, EventSource, Output, Response, Shortage};
+use crate::messages::{Content, Create, Event, EventSource, Output, Response};
 
 /// The approximate memory of a watcher without its keys, in bytes.
 const WATCHER_BYTES: usize = 512;
@@ -53,7 +55,7 @@ pub(crate) enum Position {
     /// It has read a part of a long revision, and holds its events.
     WithinRevision,
     /// Its next response can never fit into the memory, so it must be cancelled.
-    TooLarge,
+    TooLarge(MemoryRefusal),
     /// Its next revision is gone, so it must be cancelled with this compact revision.
     Compacted(i64),
 }
@@ -126,7 +128,7 @@ impl Watcher {
         reading: &mut Reading<'_, impl Output>,
     ) -> Result<Position, ValueError> {
         let position = self.send_events(reading);
-        if position.as_ref().is_err_and(|error| *error != ValueError::NoMemory) {
+        if position.as_ref().is_err_and(|error| !matches!(error, ValueError::NoMemory(_))) {
             self.prefetch(reading);
         }
         position
@@ -216,8 +218,10 @@ impl Watcher {
         }
         match reading.output.reserve(long.needed_bytes.max(long.batch.memory_bytes)) {
             Ok(()) => {}
-            Err(Shortage::Temporary) => return Err(ValueError::NoMemory),
-            Err(Shortage::Permanent) => return Ok(Position::TooLarge),
+            Err(refusal @ MemoryRefusal::Busy) => return Err(ValueError::NoMemory(refusal)),
+            Err(refusal @ MemoryRefusal::TooLarge { .. }) => {
+                return Ok(Position::TooLarge(refusal));
+            }
         }
         let revision = self.next;
         let earlier_events = long.batch.events.len();
@@ -235,7 +239,9 @@ impl Watcher {
             let event = match self.event(change, &long.batch, reading) {
                 Ok(Some(event)) => event,
                 Ok(None) => continue,
-                Err(ValueError::NoMemory) => return Ok(self.give_up_memory(long, change, reading)),
+                Err(ValueError::NoMemory(_)) => {
+                    return Ok(self.give_up_memory(long, change, reading));
+                }
                 Err(error) if long.batch.events.len() == earlier_events => return Err(error),
                 // A step that succeeds frees its loaded values. The next one reports the error.
                 Err(_) => return Ok(Position::WithinRevision),
@@ -363,7 +369,8 @@ impl Watcher {
                 Ok(event) => batch.extend(event),
                 // Otherwise, each attempt would need all earlier values of the revision again.
                 Err(error)
-                    if error == ValueError::NoMemory || batch.events.len() > batch.complete =>
+                    if matches!(error, ValueError::NoMemory(_))
+                        || batch.events.len() > batch.complete =>
                 {
                     batch.events.truncate(batch.complete);
                     self.long_revision = Some(Box::default());

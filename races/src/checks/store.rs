@@ -8,7 +8,9 @@ use quorate_store::{Revision, Store, ValueAt, ValueError, Values};
 use super::watches::Watch;
 use crate::fs::FsDisk;
 use crate::model::{block_on, spawn};
-use crate::node::{Base, EventLoop, KEY, Quarantine, Reader, StateMachine, Waits, entry};
+use crate::node::{
+    Base, CallMemory, EventLoop, KEY, Quarantine, Reader, StateMachine, Waits, entry,
+};
 use crate::unlocked::Unlocked;
 
 // Too long to be stored in the index.
@@ -106,7 +108,9 @@ fn read<T>(
     reader: &Reader,
     mut attempt: impl FnMut(&Store, &dyn Values) -> Result<T, ValueError>,
 ) -> T {
+    let memory = CallMemory::for_member();
     let mut waits = Waits::default();
-    let result = block_on(poll_fn(|context| reader.poll_read(context, &mut waits, &mut attempt)));
+    let result =
+        block_on(poll_fn(|context| reader.poll_read(context, &memory, &mut waits, &mut attempt)));
     result.expect("the value is readable")
 }

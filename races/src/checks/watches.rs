@@ -12,7 +12,7 @@ use crate::fs::FsDisk;
 use crate::limits::{Next, WatchLimits};
 use crate::messages::{Content, Create, Event, EventSource, Output, Request, Response};
 use crate::model::{block_on, spawn};
-use crate::node::{Base, KEY, Reader, Waits};
+use crate::node::{Base, CallMemory, KEY, Reader, Waits};
 use crate::tree_watch::{TreeEnd, TreeMode, TreeOutput, TreeRequest, TreeTask, TreeWatch};
 use crate::unlocked::Unlocked;
 use crate::watch_stream::WatchStream;
@@ -90,11 +90,12 @@ impl Watch {
 
     /// Serves the stream like the API, until it is idle and the client has what it waits for.
     pub(super) fn run_until(&mut self, is_done: impl Fn(&Client) -> bool) {
+        let memory = CallMemory::for_member();
         let mut waits = Waits::default();
         block_on(poll_fn(|context| {
             let waker = context.waker().clone();
             while self.stream.poll(&waker) != Next::Wait {
-                let step = self.reader.poll_read(context, &mut waits, |store, values| {
+                let step = self.reader.poll_read(context, &memory, &mut waits, |store, values| {
                     self.stream.step(store, values, &waker, &mut self.client)
                 });
                 if ready!(step).expect("the values are in the index") == Next::Wait {
@@ -123,13 +124,14 @@ fn watch_v2(reader: &Reader) -> Option<TreeEnd> {
     drop(state_machine);
     let mut watch = watch.expect("nothing is compacted");
     let mut client = Client::default();
+    let memory = CallMemory::for_member();
     let mut waits = Waits::default();
     block_on(poll_fn(|context| {
         while client.events[0] != [2, 3] {
             if let TreeTask::End(end) = ready!(watch.poll(context.waker())) {
                 return Poll::Ready(Some(end));
             }
-            let step = reader.poll_read(context, &mut waits, |store, values| {
+            let step = reader.poll_read(context, &memory, &mut waits, |store, values| {
                 watch.step(store, values, &mut client)
             });
             ready!(step).expect("the values are in the index");

@@ -14,6 +14,7 @@ use std::net::IpAddr;
 use axum_core::body::Body;
 use http::{Method, Request, Response, StatusCode, header};
 use quorate_net::CONNECTION;
+use quorate_net::memory::CallMemory;
 
 use crate::audit::{AuditEntry, Source};
 use crate::gateway::{self, Gateway};
@@ -33,6 +34,7 @@ pub(crate) fn serves(console: Console, request: &Request<Body>) -> bool {
 
 /// Answers a request to one of the console's paths.
 pub(crate) async fn respond(
+    memory: &CallMemory<'_>,
     console: Console,
     pages: &dyn ConsolePages,
     gateway: &Gateway,
@@ -47,7 +49,7 @@ pub(crate) async fn respond(
         }
         (Some((status, reason)), _) => web::text_response(status, reason),
         (None, Some(call)) if call.starts_with("/v3/") => {
-            self::call(console, gateway, call, request).await
+            self::call(memory, console, gateway, call, request).await
         }
         (None, Some(_)) if !matches!(request.method().as_str(), "GET" | "HEAD" | "OPTIONS") => {
             web::method_not_allowed("GET, HEAD")
@@ -115,6 +117,7 @@ fn client_ip() -> Option<IpAddr> {
 }
 
 async fn call(
+    memory: &CallMemory<'_>,
     console: Console,
     gateway: &Gateway,
     path: &str,
@@ -128,7 +131,7 @@ async fn call(
         return refuse_call(gateway, path, StatusCode::FORBIDDEN, reason);
     }
     let source = if is_read { Source::ConsoleRead } else { Source::ConsoleChange };
-    gateway.respond(path.as_bytes(), request, source).await
+    gateway.respond(memory, path.as_bytes(), request, source).await
 }
 
 #[cfg(test)]

@@ -42,7 +42,9 @@ use crate::web::response::json_only;
 use crate::web::with_reason;
 use call::Replies;
 use encode::{encode, error_body, line};
-use quorate_net::memory;
+use quorate_net::memory::CallMemory;
+#[cfg(fuzzing)]
+use quorate_net::memory::Purpose;
 use quorate_net::tls::ClientCertificate;
 use requests::Requests;
 #[cfg(fuzzing)]
@@ -103,11 +105,12 @@ pub(crate) fn only_reads(path: &str) -> bool {
 #[cfg(fuzzing)]
 pub(crate) fn fuzz(pick: u8, piece: u8, text: &[u8]) {
     let method = descriptor(Method::ALL[usize::from(pick) % Method::ALL.len()]);
-    let mut reader = Reader::default();
+    let memory = CallMemory::for_member();
+    let mut reader = Reader::new(memory.client(), Purpose::Input);
     let mut pieces = text.chunks(usize::from(piece).max(1));
     let mut ended = false;
     loop {
-        match reader.next(ended) {
+        match reader.next(&memory, ended) {
             Err(_) | Ok(Next::End) => return,
             Ok(Next::More) => match pieces.next() {
                 Some(piece) => reader.push(piece, usize::MAX).expect("there is no pool"),
@@ -138,6 +141,7 @@ impl Gateway {
     /// Serves a request to one of the gateway's paths. `path` has been unescaped.
     pub(crate) async fn respond(
         &self,
+        memory: &CallMemory<'_>,
         path: &[u8],
         request: &mut Request<Body>,
         source: Source,
@@ -148,12 +152,12 @@ impl Gateway {
         if *request.method() != http::Method::POST {
             return refused(&Status::unimplemented("Method Not Allowed"));
         }
-        memory::expect_conversion();
         let is_change = source == Source::ConsoleChange;
         // As in etcd, a certificate names no user in the gateway, but it does in the console.
         let certificate = if source == Source::Gateway { None } else { request.extensions().get() };
         let mut call = Call {
             api: self.api.with_source(source),
+            memory: memory.with_conversion(),
             certificate: certificate.cloned(),
             route,
             request,
@@ -173,6 +177,7 @@ impl Gateway {
 /// One request to the gateway.
 struct Call<'a> {
     api: Api,
+    memory: CallMemory<'static>,
     certificate: Option<ClientCertificate>,
     route: &'static Route,
     request: &'a mut Request<Body>,
@@ -187,8 +192,8 @@ impl Call<'_> {
         let first = replies.part().await?.ok_or_else(empty)?;
         // The call's status follows its message, and determines the HTTP status.
         let body = match replies.part().await? {
-            None => Body::from(encode(&self.route.output, &first)),
-            Some(second) => long::body([first, second], replies, &self.route.output),
+            None => Body::from(encode(&self.memory, &self.route.output, &first)),
+            Some(second) => long::body(&self.memory, [first, second], replies, &self.route.output),
         };
         Ok(json_only(StatusCode::OK, body))
     }
@@ -225,7 +230,8 @@ impl Call<'_> {
         };
         let replies = stream::iter(first).chain(replies);
         let output = self.route.output.clone();
-        let lines = replies.map(move |reply| Ok::<_, !>(line(&output, reply.as_deref())));
+        let memory = self.memory.share();
+        let lines = replies.map(move |reply| Ok::<_, !>(line(&memory, &output, reply.as_deref())));
         let response = json_only(status, Body::from_stream(lines));
         Ok(with_reason(response, reason))
     }
@@ -236,7 +242,7 @@ impl Call<'_> {
         if let Some(certificate) = &self.certificate {
             request.extensions_mut().insert(certificate.clone());
         }
-        Replies::open(&self.api, self.route.method, request, deadline).await
+        Replies::open(&self.api, &self.memory, self.route.method, request, deadline).await
     }
 
     /// Takes the body of a request.
@@ -246,7 +252,7 @@ impl Call<'_> {
         let caller = caller(header, self.certificate.as_ref());
         let body = std::mem::take(self.request.body_mut());
         let Route { method, input, .. } = self.route;
-        Requests::new(self.api.clone(), *method, input, caller, body)
+        Requests::new(self.api.clone(), &self.memory, *method, input, caller, body)
     }
 
     /// The single message of a request, framed for gRPC.

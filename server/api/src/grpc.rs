@@ -44,6 +44,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use quorate_net::memory::CallMemory;
 use quorate_proto::etcdserverpb::ResponseHeader;
 use quorate_proto::method::InspectMethod;
 use quorate_store::{Operation, Outcome, Reply, Requester, Revision, Store};
@@ -52,7 +53,7 @@ use tonic::Status;
 use crate::audit::Source;
 use quorate_node::{Linearized, Node, RangeLimits, Unavailable};
 
-pub(crate) use admission::caller;
+pub(crate) use admission::{Admitted, caller};
 pub use decoder::Decoder;
 pub(crate) use descriptors::descriptor;
 pub use encode::count;
@@ -68,6 +69,7 @@ pub use unary::{decode, framed};
 /// request without its prefix, and returns the [`framed`] response.
 pub type InspectHandler = for<'a> fn(
     &'a Api,
+    &'a CallMemory<'a>,
     InspectMethod,
     &'a Requester,
     Bytes,
@@ -153,6 +155,7 @@ impl Api {
     /// Proposes a command. `request_bytes` is the size of the client's request, checked first.
     pub async fn propose(
         &self,
+        memory: &CallMemory<'_>,
         requester: &Requester,
         request_bytes: usize,
         operation: Operation,
@@ -171,7 +174,8 @@ impl Api {
         }
         let writes_keys =
             matches!(operation, Operation::Put(_) | Operation::DeleteRange(_) | Operation::Txn(_));
-        let proposed = self.node.proposer().propose_for_client(api, requester, operation).await;
+        let proposed =
+            self.node.proposer().propose_for_client(memory, api, requester, operation).await;
         // There are two kinds of failure: no outcome from the cluster, or a rejection by the store.
         let Outcome { revision, result } = proposed.map_err(status::unavailable)?;
         let reply = result.map_err(status::refused)?;

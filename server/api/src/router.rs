@@ -28,7 +28,7 @@ use bytes::Bytes;
 use http::header::{CONNECTION, CONTENT_TYPE, ORIGIN};
 use http::{Request, Response, StatusCode, Version};
 use quorate_net::limits::Role;
-use quorate_net::memory::Purpose;
+use quorate_net::memory::{CallMemory, Purpose};
 use quorate_net::tls::ClientCertificate;
 use quorate_net::websocket;
 use quorate_net::{CallResponse, ClientThreads, Handler, Listener, Parsed, Port};
@@ -39,7 +39,7 @@ use tonic::Status;
 
 use crate::audit::Source;
 use crate::gateway::Gateway;
-use crate::grpc::Payload;
+use crate::grpc::{Admitted, Payload};
 use crate::web::{self, RequestLine, path};
 use crate::{Config, admin, console, gateway, grpc, origin, v2};
 use fast_path::FastRequest;
@@ -66,7 +66,11 @@ impl Router {
     }
 
     /// Serves a request that a web page may have sent.
-    async fn respond_http(&self, mut request: Request<Body>) -> Response<Body> {
+    async fn respond_http(
+        &self,
+        memory: &CallMemory<'_>,
+        mut request: Request<Body>,
+    ) -> Response<Body> {
         let node = &self.grpc.node;
         // A web page can send neither a peer upgrade nor proof of the join secret, so these
         // requests skip the origin check.
@@ -89,8 +93,8 @@ impl Router {
             Err((status, text)) => return web::text_response(status, text),
         };
         let mut response = match self.role {
-            Role::Client if is_grpc(&request) => self.grpc.respond(request).await,
-            Role::Client => self.respond_client(request).await,
+            Role::Client if is_grpc(&request) => self.grpc.respond(memory, request).await,
+            Role::Client => self.respond_client(memory, request).await,
             Role::Peer if is_grpc(&request) => wrong_port("peer"),
             Role::Peer => peers::respond(node, request).await,
             Role::Metrics if is_grpc(&request) => wrong_port("metrics"),
@@ -105,14 +109,18 @@ impl Router {
         response
     }
 
-    async fn respond_client(&self, mut request: Request<Body>) -> Response<Body> {
+    async fn respond_client(
+        &self,
+        memory: &CallMemory<'_>,
+        mut request: Request<Body>,
+    ) -> Response<Body> {
         let console = self.config.console;
         let mut response = if let Some(pages) = self.config.console_pages
             && console::serves(console, &request)
         {
-            console::respond(console, pages, &self.gateway, &mut request).await
+            console::respond(memory, console, pages, &self.gateway, &mut request).await
         } else if let Ok(path) = path::unescape(request.uri().path().as_bytes(), false) {
-            self.respond_by_path(&path, &mut request).await
+            self.respond_by_path(memory, &path, &mut request).await
         } else {
             return web::bad_request();
         };
@@ -122,17 +130,22 @@ impl Router {
     }
 
     /// `path` is unescaped.
-    async fn respond_by_path(&self, path: &[u8], request: &mut Request<Body>) -> Response<Body> {
+    async fn respond_by_path(
+        &self,
+        memory: &CallMemory<'_>,
+        path: &[u8],
+        request: &mut Request<Body>,
+    ) -> Response<Body> {
         let node = &self.grpc.node;
         match Route::of(&self.config, request.method(), path) {
             Route::Options => Response::new(Body::empty()),
             Route::Asterisk => (StatusCode::BAD_REQUEST, [(CONNECTION, "close")]).into_response(),
             Route::Redirect => web::redirect(&path::clean(path), request),
-            Route::V2 => v2::respond(node, path, request).await,
+            Route::V2 => v2::respond(node, memory, path, request).await,
             Route::Gateway if websocket::is_upgrade(request) => {
                 self.gateway.upgrade(path, request, &self.config.cors).await
             }
-            Route::Gateway => self.gateway.respond(path, request, Source::Gateway).await,
+            Route::Gateway => self.gateway.respond(memory, path, request, Source::Gateway).await,
             Route::Admin => admin::respond(node, &self.config, &self.metrics, path, request).await,
         }
     }
@@ -153,14 +166,15 @@ pub fn accept(
 
 impl Handler for Router {
     type Method = UnaryMethod;
+    type Admitted = Admitted;
     type FastRequest = FastRequest;
 
-    async fn respond(&self, request: Request<Body>) -> Response<Body> {
+    async fn respond(&self, memory: &CallMemory<'_>, request: Request<Body>) -> Response<Body> {
         if self.is_plain_grpc(&request) {
-            return self.grpc.respond(request).await;
+            return self.grpc.respond(memory, request).await;
         }
         // Boxed, to keep the future of each gRPC call small.
-        let mut response = Box::pin(self.respond_http(request)).await;
+        let mut response = Box::pin(self.respond_http(memory, request)).await;
         if self.role == Role::Peer {
             peer::write_protocol(response.headers_mut());
         }
@@ -179,25 +193,25 @@ impl Handler for Router {
         method.or_else(|| gateway::method(path)).map_or(Purpose::Input, grpc::input_purpose)
     }
 
-    fn call(
-        self: &Arc<Self>,
+    fn admit(
+        &self,
         method: UnaryMethod,
         request: &quorate_http2::Request,
         client: Option<&ClientCertificate>,
-        message: Bytes,
-    ) -> impl Future<Output = CallResponse> + Send + use<> {
-        // The future cannot borrow the request, so everything that reads headers runs before it.
+    ) -> Result<Admitted, Box<Response<Body>>> {
         let header = |name: &str| request.get(name.as_bytes());
         let admitted = self.grpc.admit(Method::Unary(method), header, client);
-        let router = self.clone();
-        async move {
-            match admitted {
-                Ok(admitted) => {
-                    router.grpc.unary(method, admitted, Payload::Received(message)).await
-                }
-                Err(status) => CallResponse::Http(status.into_http()),
-            }
-        }
+        admitted.map_err(|status| Box::new(status.into_http()))
+    }
+
+    fn call(
+        &self,
+        memory: &CallMemory<'_>,
+        method: UnaryMethod,
+        admitted: Admitted,
+        message: Bytes,
+    ) -> impl Future<Output = CallResponse> + Send {
+        self.grpc.unary(memory, method, admitted, Payload::Received(message))
     }
 
     fn parse_fast(&self, input: &[u8]) -> Parsed<FastRequest> {
@@ -206,11 +220,12 @@ impl Handler for Router {
 
     async fn respond_fast(
         &self,
+        memory: &CallMemory<'_>,
         request: FastRequest,
         client: Option<&ClientCertificate>,
         is_last: impl Fn() -> bool + Send,
     ) -> (Vec<u8>, Option<Body>) {
-        request.respond(&self.grpc.node, client, is_last).await
+        request.respond(&self.grpc.node, memory, client, is_last).await
     }
 }
 

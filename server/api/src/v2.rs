@@ -29,6 +29,7 @@ mod watch;
 use axum_core::body::Body;
 use http::header::HeaderValue;
 use http::{Request, Response};
+use quorate_net::memory::CallMemory;
 use quorate_node::Node;
 
 use crate::web::not_found;
@@ -73,31 +74,39 @@ pub(crate) fn serves(path: &[u8]) -> bool {
 /// Serves a request to one of this API's paths. `path` is unescaped and clean.
 pub(crate) async fn respond(
     node: &Node,
+    memory: &CallMemory<'_>,
     path: &[u8],
     request: &mut Request<Body>,
 ) -> Response<Body> {
     let header = |name: &str| request.headers().get(name).map(HeaderValue::as_bytes);
     let span = trace::begin(node, request.method(), request.uri().path(), header);
     let status = Response::status;
-    trace::run(span, move || dispatch(node, path, request), status).await
+    trace::run(span, move || dispatch(node, memory, path, request), status).await
 }
 
-async fn dispatch(node: &Node, path: &[u8], request: &mut Request<Body>) -> Response<Body> {
+async fn dispatch(
+    node: &Node,
+    memory: &CallMemory<'_>,
+    path: &[u8],
+    request: &mut Request<Body>,
+) -> Response<Body> {
     if let Some(key) = below(path, b"/v2/keys") {
-        return keys::handle(node, key, request).await;
+        return keys::handle(node, memory, key, request).await;
     }
     // A discovery URL is an alias for the token's directory.
     if let Some(key) = discovery::key(path) {
-        return keys::handle(node, &key, request).await;
+        return keys::handle(node, memory, &key, request).await;
     }
     if let Some(path) = path.strip_prefix(b"/v2/auth/") {
-        let response = users::handle(node, path, request).await;
+        let response = users::handle(node, memory, path, request).await;
         return response.unwrap_or_else(not_found);
     }
     match path {
-        b"/new" => discovery::new(node, request).await,
+        b"/new" => discovery::new(node, memory, request).await,
         b"/v2/machines" => members::machines(node, request.method()).await,
-        _ if below(path, b"/v2/members").is_some() => members::members(node, path, request).await,
+        _ if below(path, b"/v2/members").is_some() => {
+            members::members(node, memory, path, request).await
+        }
         _ if path.starts_with(b"/v2/stats/") => stats::stats(node, request.method(), path),
         _ => not_found(),
     }

@@ -24,7 +24,8 @@ use quorate_backup::{
 };
 use quorate_backup_io::{Location, ReserveMemory, ScratchDisk};
 use quorate_history::{Archive, ArchivedState, Moment, Visitor, WriteCollector, backup_flags};
-use quorate_net::{memory, redact};
+use quorate_net::memory::CallMemory;
+use quorate_net::redact;
 use quorate_node::MemoryBudget;
 use quorate_node::disk::{Disk as _, FsDisk};
 use quorate_proto::shell::quote;
@@ -131,13 +132,14 @@ impl BackupAccess {
     /// Runs `work` on a thread. `command` is the subcommand of `quoratectl` that does the same.
     pub(crate) async fn run<T: Send + 'static>(
         self,
+        memory: &CallMemory<'_>,
         command: &'static str,
         work: impl FnOnce(BackupReader) -> Result<T, BackupError> + Send + 'static,
     ) -> Result<T, SearchError> {
         let turn = timeout(STALL_TIMEOUT, TURN.acquire()).await.map_err(|_| SearchError::Busy)?;
         // `None` only shows that the thread makes progress.
         let (sender, mut receiver) = mpsc::channel(1);
-        let reserve = object_memory();
+        let reserve = object_memory(memory);
         // Not a thread of the runtime, which would delay a shutdown.
         std::thread::spawn(move || {
             let progress = sender.clone();
@@ -207,9 +209,9 @@ impl ScratchSpace {
     }
 }
 
-/// Reserves the objects that a thread reads for the client of this task.
-pub(crate) fn object_memory() -> ReserveMemory {
-    let client = memory::Client::current();
+/// Reserves the objects that a thread reads for the client of a call.
+pub(crate) fn object_memory(memory: &CallMemory<'_>) -> ReserveMemory {
+    let client = memory.client().clone();
     Arc::new(move |bytes| Some(Box::new(client.blocking_reserve(bytes).ok()?)))
 }
 
@@ -429,15 +431,16 @@ mod tests {
             data_dir: directory.path().to_owned(),
             max_memory_bytes: u64::MAX,
         };
+        let memory = CallMemory::for_member();
         let (release, released) = std::sync::mpsc::channel::<()>();
-        let hanging = access.clone().run("", move |_| Ok(released.recv())).await;
+        let hanging = access.clone().run(&memory, "", move |_| Ok(released.recv())).await;
         assert!(matches!(hanging, Err(SearchError::Stalled)));
         for _ in 0..100 {
-            let result = access.clone().run("", |_| Ok(())).await;
+            let result = access.clone().run(&memory, "", |_| Ok(())).await;
             assert!(matches!(result, Err(SearchError::Busy)));
         }
         drop(release);
         tokio::time::resume();
-        access.run("", |_| Ok(())).await.unwrap();
+        access.run(&memory, "", |_| Ok(())).await.unwrap();
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_api::grpc::status;
 use quorate_backup::{BackupError, Point};
 use quorate_backup_io::{Location, ReserveMemory};
-use quorate_net::{memory, redact};
+use quorate_net::redact;
 use quorate_node::Node;
 use quorate_proto::inspect::{
     BackupCopy, BackupPeriod, BackupPeriodsResponse, BackupsRequest, BackupsResponse,
@@ -62,10 +62,10 @@ impl InspectApi<'_> {
         let ancestry = node.backups().ancestry().await;
         if request.verify {
             let state_bytes = self.api.view(Store::memory_bytes).await;
-            memory::reserve(state_bytes).await.map_err(status::no_memory)?;
+            self.memory.reserve(state_bytes).await.map_err(status::no_memory)?;
         }
-        let reservations = memory::keep();
-        let reserve = object_memory();
+        let reservations = self.memory.keep();
+        let reserve = object_memory(self.memory);
         let (sender, receiver) = tokio::sync::oneshot::channel();
         // Not a thread of the runtime, which would delay a shutdown.
         std::thread::spawn(move || {

@@ -62,12 +62,12 @@ impl InspectApi<'_> {
         let start = |store: &Store, values: &dyn Values| {
             Ok(scan.compacted_start(Source::of(store, values)))
         };
-        let Some(since) = reader.read(start).await.map_err(status::read)? else {
+        let Some(since) = reader.read(self.memory, start).await.map_err(status::read)? else {
             // The store still has all writes that the search needs.
             return Ok(Searched::without_backup(search));
         };
         let runtime = Handle::current();
-        let searched = access.run(command, move |mut backup| {
+        let searched = access.run(self.memory, command, move |mut backup| {
             let replayed = backup.replay_since(since, &mut |source| {
                 let flow = add_all(&mut search, source)?;
                 // Read each time, because the store may compact during a long search.
@@ -130,7 +130,13 @@ impl InspectApi<'_> {
         while has_more {
             let read =
                 |store: &Store, values: &dyn Values| Ok(deletions.read(Source::of(store, values))?);
-            let batch = self.api.node.reader().read_in_turn(read).await.map_err(status::read)?;
+            let batch = self
+                .api
+                .node
+                .reader()
+                .read_in_turn(self.memory, read)
+                .await
+                .map_err(status::read)?;
             (has_more, deletions) =
                 self.run_decoder(move || (deletions.add(batch), deletions)).await?;
         }
@@ -167,7 +173,7 @@ impl InspectApi<'_> {
         let (recovery, revision, report) = match (at, access) {
             // The store cannot supply the rest, so the backup must be read completely.
             (Some(at), Some(access)) if is_compacted => {
-                let read = access.run("recover", move |mut backup| {
+                let read = access.run(self.memory, "recover", move |mut backup| {
                     let state = backup.restore_complete(at)?;
                     recovery.read_at(state.revision());
                     add_all(&mut recovery, state.source()).map(|_| recovery)
@@ -214,7 +220,7 @@ impl InspectApi<'_> {
         while !recovery.is_page_full() {
             let read =
                 |store: &Store, values: &dyn Values| recovery.read(Source::of(store, values));
-            let batch = pinned.read_in_turn(read).await.map_err(unreadable)?;
+            let batch = pinned.read_in_turn(self.memory, read).await.map_err(unreadable)?;
             let has_more;
             (has_more, recovery) =
                 self.run_decoder(move || (recovery.add(batch), recovery)).await?;

@@ -75,7 +75,8 @@ impl InspectApi<'_> {
             }
             Ok(step)
         };
-        let step = self.api.node.reader().read_in_turn(read).await.map_err(status::read)?;
+        let step =
+            self.api.node.reader().read_in_turn(self.memory, read).await.map_err(status::read)?;
         let inspected = step.into_iter().map(move |(key, details)| shorten(&key, details, &text));
         self.run_decoder(move || inspected.collect()).await
     }

@@ -1,6 +1,7 @@
 //! The type to which the other modules add their handlers.
 
 use quorate_api::grpc::Api;
+use quorate_net::memory::CallMemory;
 use tonic::Status;
 
 use crate::backup_search::BackupAccess;
@@ -8,6 +9,7 @@ use crate::backup_search::BackupAccess;
 /// The handlers of the Inspect service, for one call.
 pub(crate) struct InspectApi<'a> {
     pub(crate) api: &'a Api,
+    pub(crate) memory: &'a CallMemory<'a>,
     /// Present if the call may read the continuous backup.
     pub(crate) backup: Option<BackupAccess>,
     /// What the call has reserved for all that it collects, in bytes.
@@ -21,6 +23,9 @@ impl InspectApi<'_> {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Status> {
-        self.api.decoder().run(|bytes| quorate_kubernetes::with_memory(bytes, work)).await
+        self.api
+            .decoder()
+            .run(self.memory, |bytes| quorate_kubernetes::with_memory(bytes, work))
+            .await
     }
 }

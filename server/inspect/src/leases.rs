@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_api::grpc::{count, status};
-use quorate_net::turns::long_read_turn;
+use quorate_net::backpressure::long_read_turn;
 use quorate_node::Pace;
 use quorate_node::list::MAX_LIST_BYTES;
 use quorate_proto::inspect::{
@@ -118,7 +118,7 @@ impl InspectApi<'_> {
         requester: &Requester,
         step: impl FnOnce(&Store, &Rights) -> T,
     ) -> Result<T, Status> {
-        long_read_turn().await;
+        long_read_turn(self.memory).await;
         let result = self.api.view(|store| {
             let rights = store.auth().rights(requester)?;
             Ok(step(store, rights))

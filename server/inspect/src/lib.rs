@@ -34,7 +34,7 @@ mod undo;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use quorate_api::grpc::{Api, decode, framed, status};
-use quorate_net::memory;
+use quorate_net::memory::CallMemory;
 use quorate_proto::method::InspectMethod;
 use quorate_store::{Requester, Store};
 use tonic::Status;
@@ -45,31 +45,33 @@ use handlers::InspectApi;
 /// Executes a call. Pass this function to [`Api::with_inspect`].
 pub fn handle<'a>(
     api: &'a Api,
+    memory: &'a CallMemory<'a>,
     method: InspectMethod,
     requester: &'a Requester,
     message: Bytes,
 ) -> BoxFuture<'a, Result<Bytes, Status>> {
-    Box::pin(execute(api, method, requester, message))
+    Box::pin(execute(api, memory, method, requester, message))
 }
 
 async fn execute(
     api: &Api,
+    memory: &CallMemory<'_>,
     method: InspectMethod,
     requester: &Requester,
     message: Bytes,
 ) -> Result<Bytes, Status> {
     use InspectMethod::{Deletions, RangeAt, Recover, Revisions, Undo};
-    let memory_bytes = memory_bytes(api, method).await;
+    let memory_bytes = memory_bytes(api, memory, method).await;
     if memory_bytes > 0 {
         // A refusal waits for the leader, and would keep the memory meanwhile.
         api.permit(requester, |_, _| true).await?;
-        memory::reserve(memory_bytes).await.map_err(status::no_memory)?;
+        memory.reserve(memory_bytes).await.map_err(status::no_memory)?;
     }
     let backup = match method {
         RangeAt | Revisions | Deletions | Recover | Undo => BackupAccess::of(api, requester).await,
         _ => None,
     };
-    let inspect = InspectApi { api, backup, memory_bytes };
+    let inspect = InspectApi { api, memory, backup, memory_bytes };
     Ok(match method {
         InspectMethod::Names => inspect.names(requester, decode(message)?).await?,
         InspectMethod::Usage => inspect.usage(requester, decode(message)?).await?,
@@ -98,7 +100,7 @@ async fn execute(
 
 /// The memory that a call reserves for what it collects, and for its response, in bytes. Decoding
 /// objects and writing reserve more.
-async fn memory_bytes(api: &Api, method: InspectMethod) -> u64 {
+async fn memory_bytes(api: &Api, memory: &CallMemory<'_>, method: InspectMethod) -> u64 {
     use InspectMethod as M;
     const MIB: u64 = 1 << 20;
     // A page ends after the key or the value that fills it.
@@ -118,5 +120,5 @@ async fn memory_bytes(api: &Api, method: InspectMethod) -> u64 {
         M::Undo | M::BulkWrite => 4 * page_bytes + 32 * api.view(Store::version_count).await as u64,
     };
     // Few calls need that much, so a small member still serves them.
-    bytes.min(memory::share_bytes() / 5 * 2)
+    bytes.min(memory.client().share_bytes() / 5 * 2)
 }

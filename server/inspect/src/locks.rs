@@ -13,14 +13,15 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use quorate_api::grpc::{count, status};
-use quorate_net::turns::long_read_turn;
+use quorate_net::backpressure::long_read_turn;
+use quorate_net::memory::CallMemory;
 use quorate_node::list::{Largest, MAX_LIST_BYTES};
 use quorate_node::{Pace, Pinned};
 use quorate_proto::inspect::{LockContender, LockQueue, LocksRequest, LocksResponse};
 use quorate_proto::list::limit;
 use quorate_proto::recipes::{below, key_suffix};
 use quorate_store::auth::Rights;
-use quorate_store::{Key, KeyRange, KeyVersion, Refusal, Requester, Revision, Store};
+use quorate_store::{Key, KeyRange, KeyVersion, ReadError, Requester, Revision, Store};
 use tonic::Status;
 
 use crate::handlers::InspectApi;
@@ -216,12 +217,13 @@ impl InspectApi<'_> {
                 more = true;
                 break;
             }
-            let queue = read_queue(&pinned, requester, name).await.map_err(status::refused)?;
+            let queue =
+                read_queue(self.memory, &pinned, requester, name).await.map_err(status::read)?;
             if let Some(mut queue) = queue {
                 free_bytes = free_bytes.saturating_sub(queue.truncate(free_bytes));
                 queues.push(queue);
             }
-            long_read_turn().await;
+            long_read_turn(self.memory).await;
         }
         drop(pinned);
         let locks = self.describe_queues(requester, queues).await?;
@@ -285,12 +287,13 @@ impl InspectApi<'_> {
 }
 
 async fn read_queue(
+    memory: &CallMemory<'_>,
     pinned: &Pinned,
     requester: &Requester,
     name: Bytes,
-) -> Result<Option<Queue>, Refusal> {
+) -> Result<Option<Queue>, ReadError> {
     let mut scan = QueueScan::new(name);
-    let scanned = pinned.scan(|store| {
+    let scanned = pinned.scan(memory, |store| {
         // The permissions may have changed since the name was found.
         store.permit_read(requester, &scan.rest)?;
         Ok(scan.step(store, pinned.revision()))

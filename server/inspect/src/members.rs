@@ -20,7 +20,8 @@ impl InspectApi<'_> {
         &self,
         requester: &Requester,
     ) -> Result<FinishUpgradeResponse, Status> {
-        let (header, _) = self.api.propose(requester, 0, Operation::UpgradeFormat).await?;
+        let (header, _) =
+            self.api.propose(self.memory, requester, 0, Operation::UpgradeFormat).await?;
         Ok(FinishUpgradeResponse { header: Some(header), data_format: FORMAT.into() })
     }
 

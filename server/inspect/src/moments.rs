@@ -58,7 +58,7 @@ impl InspectApi<'_> {
         let resolve = |store: &Store, values: &dyn Values| {
             Ok(Source::of(store, values).resolve(at, wall_clock()))
         };
-        self.api.node.reader().read(resolve).await.map_err(status::read)
+        self.api.node.reader().read(self.memory, resolve).await.map_err(status::read)
     }
 }
 

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use quorate_api::grpc::{framed, status};
-use quorate_net::turns::long_read_turn;
+use quorate_net::backpressure::long_read_turn;
 use quorate_node::list::MAX_LIST_BYTES;
 use quorate_node::{Pace, Unavailable};
 use quorate_proto::inspect::{NamesRequest, NamesResponse};
@@ -51,7 +51,7 @@ impl InspectApi<'_> {
         let mut bytes = 0;
         while more && names.len() < max_names && bytes < MAX_LIST_BYTES {
             let count = names.len();
-            long_read_turn().await;
+            long_read_turn(self.memory).await;
             let step = self.api.node.reader().view(|store| {
                 // Checked in every step, because the lock is released between steps.
                 let is_readable = !store.is_incomplete() || request.allow_incomplete;

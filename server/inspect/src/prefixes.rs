@@ -12,8 +12,8 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use quorate_api::grpc::{self, framed};
 use quorate_kubernetes::{DEFAULT_ROOT, ObjectKey};
-use quorate_net::memory;
-use quorate_net::turns::long_read_turn;
+use quorate_net::backpressure::long_read_turn;
+use quorate_net::memory::CallMemory;
 use quorate_node::Pace;
 use quorate_node::list::{Largest, truncate_list};
 use quorate_proto::inspect::{
@@ -153,10 +153,10 @@ struct Sums<T> {
 
 impl<T: Default> Sums<T> {
     /// Changes the sum of a group, unless it is new and there is no room for it.
-    fn update(&mut self, name: &[u8], add: impl FnOnce(&mut T)) {
+    fn update(&mut self, memory: &CallMemory<'_>, name: &[u8], add: impl FnOnce(&mut T)) {
         if let Some(sum) = self.by_name.get_mut(name) {
             add(sum);
-        } else if !self.has_overflowed && self.make_room(name) {
+        } else if !self.has_overflowed && self.make_room(memory, name) {
             self.name_bytes += name.len();
             let name = Bytes::copy_from_slice(name);
             add(self.by_name.entry(name).or_default());
@@ -166,7 +166,7 @@ impl<T: Default> Sums<T> {
     }
 
     /// Whether another group fits.
-    fn make_room(&mut self, name: &[u8]) -> bool {
+    fn make_room(&mut self, memory: &CallMemory<'_>, name: &[u8]) -> bool {
         let count = self.by_name.len();
         if count == MAX_GROUPS || self.name_bytes >= MAX_GROUP_BYTES {
             return false;
@@ -174,7 +174,7 @@ impl<T: Default> Sums<T> {
         // The table doubles, and is then copied to a list.
         let bytes = self.name_bytes + name.len() + 4 * count * size_of::<(Bytes, T)>();
         if bytes > self.reserved_bytes + RESERVATION_STEP_BYTES {
-            if memory::try_reserve((bytes - self.reserved_bytes) as u64).is_err() {
+            if memory.try_reserve((bytes - self.reserved_bytes) as u64).is_err() {
                 return false;
             }
             self.reserved_bytes = bytes;
@@ -218,7 +218,13 @@ impl UsageSums {
     }
 
     /// Adds a version of a key. `value_bytes` is `None` unless it is the key's current version.
-    fn add(&mut self, key: &Key, quota_bytes: u64, value_bytes: Option<usize>) {
+    fn add(
+        &mut self,
+        memory: &CallMemory<'_>,
+        key: &Key,
+        quota_bytes: u64,
+        value_bytes: Option<usize>,
+    ) {
         let Some(name) = self.groups.group(key) else {
             // Keys arrive in order, so the first one outside the prefix ends the scan.
             self.is_complete = !key.starts_with(&self.groups.prefix);
@@ -236,7 +242,7 @@ impl UsageSums {
         };
         add(&mut self.total);
         if !self.groups.is_in_key_order() {
-            return self.unordered.update(&name, add);
+            return self.unordered.update(memory, &name, add);
         }
         if self.current.name != *name {
             self.end_group();
@@ -289,7 +295,7 @@ impl WriteSums {
         Self { groups, counts: Sums::default(), total: 0, first_at: 0, last_at: 0 }
     }
 
-    fn add(&mut self, key: &Key, wall_ms: u64) {
+    fn add(&mut self, memory: &CallMemory<'_>, key: &Key, wall_ms: u64) {
         let Some(name) = self.groups.group(key) else {
             return;
         };
@@ -298,7 +304,7 @@ impl WriteSums {
         }
         self.last_at = wall_ms;
         self.total += 1;
-        self.counts.update(&name, |count| *count += 1);
+        self.counts.update(memory, &name, |count| *count += 1);
     }
 
     fn into_response(self, limit: usize) -> WritesResponse {
@@ -337,7 +343,7 @@ impl InspectApi<'_> {
         let mut usage = UsageSums::new(groups, limit(request.limit, LIMIT));
         while !usage.is_complete {
             let mut piece = Vec::new();
-            long_read_turn().await;
+            long_read_turn(self.memory).await;
             let step = self.api.node.reader().view(|store| {
                 // A compaction has overtaken the scan. Continue at the current revision instead of
                 // failing, since the sums are approximate anyway.
@@ -355,8 +361,8 @@ impl InspectApi<'_> {
             // Group the keys outside the store's lock: searching long keys takes time.
             let mut pace = Pace::default();
             for (key, quota_bytes, value_bytes) in piece {
-                pace.wait(&key).await;
-                usage.add(&key, quota_bytes, value_bytes);
+                pace.wait(self.memory, &key).await;
+                usage.add(self.memory, &key, quota_bytes, value_bytes);
                 if usage.is_complete {
                     break;
                 }
@@ -383,14 +389,14 @@ impl InspectApi<'_> {
         let mut next = Some(Position::start_of(first));
         let mut period_start = None;
         while let Some(at) = next {
-            long_read_turn().await;
+            long_read_turn(self.memory).await;
             let step = self.api.node.reader().view(|store| changes(store, at));
             let (piece, rest) = step.await;
             let mut pace = Pace::default();
             for (key, wall_ms) in piece {
-                pace.wait(&key).await;
+                pace.wait(self.memory, &key).await;
                 period_start.get_or_insert(wall_ms);
-                writes_by_group.add(&key, wall_ms);
+                writes_by_group.add(self.memory, &key, wall_ms);
             }
             next = rest;
         }
@@ -470,7 +476,7 @@ mod tests {
         let mut usage = UsageSums::new(groups, 10 * MAX_GROUPS);
         for number in 0..5 * MAX_GROUPS {
             let key = Key::from(format!("/registry/pods/{number}/a").into_bytes());
-            usage.add(&key, 1, Some(1));
+            usage.add(&CallMemory::for_member(), &key, 1, Some(1));
         }
         assert_eq!(usage.unordered.by_name.len(), MAX_GROUPS);
         let response = usage.into_response();
@@ -493,7 +499,7 @@ mod tests {
         let mut writes_by_group =
             WriteSums::new(Groups::new(Bytes::new(), String::new(), 1).unwrap());
         for byte in b'A'..=b'Z' {
-            writes_by_group.add(&Key::from(vec![byte; 1 << 20]), 0);
+            writes_by_group.add(&CallMemory::for_member(), &Key::from(vec![byte; 1 << 20]), 0);
         }
         let name_bytes = writes_by_group.counts.name_bytes;
         assert_eq!((name_bytes, writes_by_group.total), (MAX_GROUP_BYTES, 26));

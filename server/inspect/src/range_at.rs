@@ -118,7 +118,7 @@ impl InspectApi<'_> {
         let mut keys = Vec::new();
         let mut bytes = 0;
         while limit > 0 {
-            let step = pinned.read_in_turn(|store, _| {
+            let step = pinned.read_in_turn(self.memory, |store, _| {
                 Ok::<_, ReadError>(ExpiryStep::read(store, &rest, revision, limit))
             });
             let step = step.await.map_err(status::read)?;
@@ -143,7 +143,7 @@ impl InspectApi<'_> {
             return Err(self.compacted().await);
         };
         let max_bytes = usize::try_from(self.memory_bytes / MEMORY_FACTOR).unwrap_or(usize::MAX);
-        let search = access.run("get", move |mut backup| {
+        let search = access.run(self.memory, "get", move |mut backup| {
             let state = backup.restore_complete(moment)?;
             let response = read_range(state.source(), state.revision(), range, max_bytes);
             Ok(response.map(|response| (state.revision(), response)))

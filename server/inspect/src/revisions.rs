@@ -39,7 +39,9 @@ impl InspectApi<'_> {
             }
             Some(access) => {
                 let command = if request.is_single_key { "history" } else { "changes" };
-                let page = access.run(command, move |backup| backup_page(backup, &request)).await;
+                let page = access
+                    .run(self.memory, command, move |backup| backup_page(backup, &request))
+                    .await;
                 // The search may have taken minutes.
                 self.api.permit(requester, |_, rights| rights.is_root()).await?;
                 page.unwrap_or_else(|error| RevisionsResponse {
@@ -65,7 +67,13 @@ impl InspectApi<'_> {
                 let rights = store.auth().rights(requester).map_err(Refusal::from)?;
                 Ok(revisions.read(Source::of(store, values), rights)?)
             };
-            let batch = self.api.node.reader().read_in_turn(read).await.map_err(status::read)?;
+            let batch = self
+                .api
+                .node
+                .reader()
+                .read_in_turn(self.memory, read)
+                .await
+                .map_err(status::read)?;
             (has_more, revisions) =
                 self.run_decoder(move || (revisions.add(batch), revisions)).await?;
         }

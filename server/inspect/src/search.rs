@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use quorate_api::grpc::{framed, status};
-use quorate_net::turns::long_read_turn;
+use quorate_net::backpressure::long_read_turn;
 use quorate_node::list::MAX_LIST_BYTES;
 use quorate_node::{Pace, Unavailable};
 use quorate_proto::inspect::{KeyDetails, NamesRequest, NamesResponse};
@@ -48,7 +48,7 @@ impl InspectApi<'_> {
         let page = NamesResponse { header: self.api.latest_header(), ..Default::default() };
         let mut matches = Matches { page, max_names, name_bytes: 0, value_bytes: 0 };
         for step in 1..=MAX_STEPS {
-            long_read_turn().await;
+            long_read_turn(self.memory).await;
             let keys = self.api.view(|store| next_keys(store, requester, &mut rest));
             let Some(keys) = keys.await? else { break };
             let next = if request.search_values {

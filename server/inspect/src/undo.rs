@@ -31,7 +31,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use prost::Message as _;
 use quorate_api::grpc::{framed, status};
-use quorate_net::memory;
+use quorate_net::memory::Client;
 use quorate_proto::Reason;
 use quorate_proto::etcdserverpb::ResponseHeader;
 use quorate_proto::inspect::{BulkWriteRequest, UndoRequest, UndoResponse};
@@ -103,7 +103,7 @@ impl InspectApi<'_> {
             Some(plan) => (plan, Vec::new()),
             None => self.plan(scope, next_key, limit(options.limit, LIMIT)).await?,
         };
-        let needs_steps = !next_key.is_empty() || !fits_one_command(&plan);
+        let needs_steps = !next_key.is_empty() || !fits_one_command(&plan, self.memory.client());
         let header = plan.scope.shown.map(|shown| self.api.header(shown));
         let response =
             UndoResponse { header, keys, needs_steps, ..plan.summary(options.keep_newer) };
@@ -111,7 +111,7 @@ impl InspectApi<'_> {
             return Ok(response);
         }
         if needs_steps || plan.summary.is_from_backup {
-            cache::keep(&self.api.node, &plan);
+            cache::keep(&self.api.node, self.memory.client(), &plan);
         }
         if is_preview {
             return Ok(response);
@@ -137,7 +137,10 @@ impl InspectApi<'_> {
         let first = plan.step_at(next_key).expect("the plan was made or chosen for this key");
         let end = if response.needs_steps { first + 1 } else { plan.step_count() };
         self.check_quota(plan, first).await?;
-        memory::reserve(plan.write_memory_bytes(first..end)).await.map_err(status::no_memory)?;
+        self.memory
+            .reserve(plan.write_memory_bytes(first..end))
+            .await
+            .map_err(status::no_memory)?;
         let step = plan.clone().load(first..end).await?;
         if response.needs_steps {
             response.keys.clear();
@@ -207,7 +210,11 @@ impl InspectApi<'_> {
     ) -> Result<(ResponseHeader, TxnReply), Status> {
         let txn = transaction(writes, plan.scope.mark(), options.keep_newer);
         // A size of 0 bypasses `--max-request-bytes`, which only a single key can exceed (UNDO-8).
-        match self.api.propose(&plan.scope.requester, 0, Operation::Txn(Box::new(txn))).await {
+        match self
+            .api
+            .propose(self.memory, &plan.scope.requester, 0, Operation::Txn(Box::new(txn)))
+            .await
+        {
             Ok((header, Reply::Txn(reply))) if reply.succeeded => Ok((header, reply)),
             // The reply does not name the key.
             Ok((_, Reply::Txn(_))) => {
@@ -252,10 +259,10 @@ impl InspectApi<'_> {
 }
 
 /// Whether the plan may be one command, and this member has the memory for that.
-fn fits_one_command(plan: &Plan) -> bool {
+fn fits_one_command(plan: &Plan, client: &Client) -> bool {
     let memory_bytes = plan.write_memory_bytes(0..plan.step_count());
     // A single step is never divided, however little memory there is.
-    plan.fits_one_revision && (plan.step_count() <= 1 || memory_bytes <= memory::share_bytes() / 2)
+    plan.fits_one_revision && (plan.step_count() <= 1 || memory_bytes <= client.share_bytes() / 2)
 }
 
 fn changed(change: &str, outcome: &str) -> Status {

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use quorate_audit::{Client, LeaseKeys, PendingWrite, Verdict};
 use quorate_member::admission::{self, Admission, Event, Rejection, Step, Write};
 use quorate_member::{KindSizes, StateLimits};
-use quorate_net::memory;
+use quorate_net::memory::CallMemory;
 use quorate_store::command::{Operation, Proposal, RequestId};
 use quorate_store::{Outcome, Requester};
 use tokio::runtime::Handle;
@@ -58,6 +58,7 @@ enum Submitted {
 /// A write during its admission, and the resources that it has acquired.
 struct UnadmittedWrite<'a> {
     base: &'a Base,
+    memory: &'a CallMemory<'a>,
     /// When it first had to wait.
     began: Option<Instant>,
     ticket: Option<Ticket<'a>>,
@@ -169,7 +170,8 @@ impl Proposer {
     }
 
     /// Proposes a write that gets no line in the audit log: one of this member itself, with
-    /// [`Requester::Member`], or an administrative call that the API logs.
+    /// [`Requester::Member`], or an administrative call that the API logs. No memory is reserved
+    /// for its reply, so a client's write of keys needs [`Self::propose_for_client`].
     ///
     /// # Errors
     /// [`Unavailable`]; after [`Unavailable::TimedOut`] or [`Unavailable::Stopped`] the write may
@@ -179,13 +181,22 @@ impl Proposer {
         requester: &Requester,
         operation: Operation,
     ) -> Result<Outcome, Unavailable> {
-        match self.submit(requester, &operation, None).await? {
+        self.propose_unaudited(&CallMemory::for_member(), requester, operation).await
+    }
+
+    async fn propose_unaudited(
+        &self,
+        memory: &CallMemory<'_>,
+        requester: &Requester,
+        operation: Operation,
+    ) -> Result<Outcome, Unavailable> {
+        match self.submit(memory, requester, &operation, None).await? {
             Submitted::Refused(outcome) => Ok(outcome),
             Submitted::Queued(receiver, deadline) => {
                 // The next request reuses its memory, while that is still in the CPU's cache.
                 drop(operation);
                 let result = receiver.await.unwrap_or(Err(TIMED_OUT));
-                self.conclude(result, deadline).await
+                self.conclude(memory, result, deadline).await
             }
         }
     }
@@ -197,12 +208,13 @@ impl Proposer {
     /// As [`Self::propose`].
     pub async fn propose_for_client(
         &self,
+        memory: &CallMemory<'_>,
         api: &'static str,
         requester: &Requester,
         operation: Operation,
     ) -> Result<Outcome, Unavailable> {
         let Some(log) = self.base.process.audit_log() else {
-            return self.propose(requester, operation).await;
+            return self.propose_unaudited(memory, requester, operation).await;
         };
         // The write stays in one place: each move would make the future of every request larger.
         let mut audited = Audited {
@@ -217,7 +229,8 @@ impl Proposer {
         }
         // It is dropped with this future, when the client disconnects (RETRY-3).
         let client = Arc::new(());
-        let submitted = self.submit(requester, pending.operation(), Some(Arc::downgrade(&client)));
+        let submitted =
+            self.submit(memory, requester, pending.operation(), Some(Arc::downgrade(&client)));
         let result = match submitted.await {
             Ok(Submitted::Queued(receiver, deadline)) => {
                 pending.mark_proposed();
@@ -225,7 +238,7 @@ impl Proposer {
                 // cancellation.
                 let result = audited.receiver.insert(receiver).await;
                 audited.receiver = None;
-                self.conclude(result.unwrap_or(Err(TIMED_OUT)), deadline).await
+                self.conclude(memory, result.unwrap_or(Err(TIMED_OUT)), deadline).await
             }
             Ok(Submitted::Refused(outcome)) => Ok(outcome),
             Err(error) => Err(error),
@@ -240,6 +253,7 @@ impl Proposer {
     /// Takes a write through its [`Admission`], and queues it for the driver.
     async fn submit(
         &self,
+        memory: &CallMemory<'_>,
         requester: &Requester,
         operation: &Operation,
         client: Option<Weak<()>>,
@@ -251,7 +265,8 @@ impl Proposer {
             cost_limits: self.reader.cost_limits(),
             timeout: base.process.request_timeout(),
         };
-        let mut unadmitted = UnadmittedWrite { base, began: None, ticket: None, reply_bytes: 0 };
+        let mut unadmitted =
+            UnadmittedWrite { base, memory, began: None, ticket: None, reply_bytes: 0 };
         let mut admission = Admission::default();
         loop {
             base.state.admit()?;
@@ -287,9 +302,10 @@ impl Proposer {
         match event {
             Event::ReadIndex => _ = self.reader.read_index().await?,
             Event::ResponseMemory(cost) => {
-                let conversion_bytes = memory::conversion_bytes(cost.response_bytes);
+                let memory = unadmitted.memory;
+                let bytes = cost.memory_bytes() + memory.conversion_bytes(cost.response_bytes);
                 // Even within the allowance: thousands of replies can be built at once.
-                memory::adopt(memory::reserve_apart(cost.memory_bytes() + conversion_bytes).await?);
+                memory.adopt(memory.reserve_apart(bytes).await?);
                 unadmitted.reply_bytes = cost.memory_bytes();
             }
             Event::Purge => {
@@ -344,8 +360,8 @@ impl Proposer {
         let proposal = self.proposal(&inbox, requester, operation)?;
         let memory = match operation {
             // The most frequent write has nothing in its reply.
-            Operation::Put(put) if !put.prev_kv => ReplyMemory::default(),
-            _ => ReplyMemory::of_call(unadmitted.reply_bytes),
+            Operation::Put(put) if !put.prev_kv => ReplyMemory::NONE,
+            _ => ReplyMemory::of_call(unadmitted.memory, unadmitted.reply_bytes),
         };
         inbox.waiters.add(responder, proposal.len(), memory, deadline);
         // Only the first request of a turn needs to wake the driver.
@@ -389,6 +405,7 @@ impl Proposer {
     /// Traces a write that was applied, or counts and explains its failure.
     async fn conclude(
         &self,
+        memory: &CallMemory<'_>,
         result: ProposalResult,
         deadline: Instant,
     ) -> Result<Outcome, Unavailable> {
@@ -396,7 +413,7 @@ impl Proposer {
         match result {
             Ok(AppliedWrite { outcome, times, growth }) => {
                 if let Some(growth) = growth {
-                    memory::adopt(*growth);
+                    memory.adopt(*growth);
                 }
                 if let Some(times) = times
                     && let Some(tracer) = self.base.process.tracer()

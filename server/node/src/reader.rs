@@ -28,10 +28,10 @@
 //!
 //! None of these waits for other members. A linearizable read calls [`Reader::read_index`] first.
 //!
-//! The reader repeats a closure after it has loaded or repaired a value (`values`). It lets the
-//! long reads of a thread take turns, so that a small request waits behind at most one step of
-//! them. It delays the purge of a pinned revision (`long_reads`), and retries a range whose
-//! revision was purged nevertheless (`range`).
+//! The reader repeats a closure after it has loaded or repaired a value (`values`), or has waited
+//! for memory. It lets the long reads of a thread take turns, so that a small request waits behind
+//! at most one step of them. It delays the purge of a pinned revision (`long_reads`), and retries a
+//! range whose revision was purged nevertheless (`range`).
 //!
 //! # A read within a read does not compile
 //!

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
-use quorate_net::memory::{self, Purpose, Reservation};
+use quorate_net::memory::{CallMemory, Client, Purpose, Reservation};
 use quorate_planted::test_assert;
 use quorate_store::Outcome;
 use tokio::sync::oneshot;
@@ -21,14 +21,19 @@ pub(super) struct AppliedWrite {
     pub(super) outcome: Outcome,
     /// Present if requests are traced.
     pub(super) times: Option<Arc<WriteTimes>>,
-    /// See [`ReplyMemory::growth`].
+    /// See [`LongReply::growth`].
     pub(super) growth: Option<Box<Reservation>>,
 }
 
 /// The memory for the reply to a write. Apply builds that even if the client has left.
-#[derive(Default)]
 pub(super) struct ReplyMemory {
-    client: memory::Client,
+    client: Client,
+    /// Boxed, because few writes have one.
+    long: Option<Box<LongReply>>,
+}
+
+#[derive(Default)]
+struct LongReply {
     /// What the call has reserved for the reply that it expected, in bytes.
     expected_bytes: u64,
     _reservations: Vec<Arc<Reservation>>,
@@ -38,23 +43,45 @@ pub(super) struct ReplyMemory {
 }
 
 impl ReplyMemory {
-    /// For the call of this task, which has reserved `expected_bytes`.
-    pub(super) fn of_call(expected_bytes: u64) -> Self {
-        let reservations = if expected_bytes > 0 { memory::keep() } else { Vec::new() };
-        let client = memory::Client::current();
-        Self { client, expected_bytes, _reservations: reservations, ..Self::default() }
+    /// For a reply that cannot be long.
+    pub(super) const NONE: Self = Self { client: Client::member(), long: None };
+
+    /// For a call that has reserved `expected_bytes`.
+    pub(super) fn of_call(memory: &CallMemory<'_>, expected_bytes: u64) -> Self {
+        let long = (expected_bytes > 0).then(|| {
+            Box::new(LongReply {
+                expected_bytes,
+                _reservations: memory.keep(),
+                ..LongReply::default()
+            })
+        });
+        Self { client: memory.client().clone(), long }
     }
 
     /// Never waits.
     fn reserve(&mut self, bytes: u64) -> bool {
+        let long = self.long.get_or_insert_default();
         // Twice, because the response may be converted to JSON.
-        let growth_bytes = 2 * bytes.saturating_sub(self.expected_bytes);
+        let growth_bytes = 2 * bytes.saturating_sub(long.expected_bytes);
         if growth_bytes > 0 {
-            let open = || Box::new(self.client.reservation(Purpose::Output));
-            self.is_refused |=
-                self.growth.get_or_insert_with(open).try_resize(growth_bytes).is_err();
+            let growth = long
+                .growth
+                .get_or_insert_with(|| Box::new(self.client.reservation(Purpose::Output)));
+            long.is_refused |= growth.try_resize(growth_bytes).is_err();
         }
-        !self.is_refused
+        !long.is_refused
+    }
+}
+
+impl LongReply {
+    /// Passes the reservation for the reply's growth on to the call.
+    #[cold]
+    fn finish(&mut self, result: ProposalResult) -> ProposalResult {
+        let applied = result?;
+        if self.is_refused {
+            return Err(Unavailable::ReplyDropped);
+        }
+        Ok(AppliedWrite { growth: self.growth.take(), ..applied })
     }
 }
 
@@ -156,12 +183,10 @@ impl Waiters {
         {
             self.bytes -= slot.bytes;
             self.open -= 1;
-            let memory = std::mem::take(&mut slot.memory);
-            responder.send(match result {
-                Ok(_) if memory.is_refused => Err(Unavailable::ReplyDropped),
-                Ok(applied) => Ok(AppliedWrite { growth: memory.growth, ..applied }),
-                Err(error) => Err(error),
-            });
+            match std::mem::replace(&mut slot.memory, ReplyMemory::NONE).long {
+                None => responder.send(result),
+                Some(mut long) => responder.send(long.finish(result)),
+            }
         }
         self.forget_completed();
         test_assert!(self.slots.is_empty() == (self.open == 0), "the first slot is open");
@@ -222,7 +247,7 @@ mod tests {
         let mut waiters = Waiters::default();
         let client = Arc::new(());
         let (responder, mut receiver) = Responder::new(Some(Arc::downgrade(&client)));
-        waiters.add(responder, 1, ReplyMemory::default(), Instant::now());
+        waiters.add(responder, 1, ReplyMemory::NONE, Instant::now());
         assert!(waiters.is_awaited(1));
         drop(client);
         assert!(!waiters.is_awaited(1));

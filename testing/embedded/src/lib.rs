@@ -16,6 +16,7 @@ use quorate_daemon::config::Config;
 use quorate_daemon::serve::{self, ServeError};
 use quorate_net::Handler as _;
 use quorate_net::limits::Role;
+use quorate_net::memory::CallMemory;
 use quorate_net::{ListenUrl, Url};
 use quorate_node::{Node, Running};
 use quorate_testkit::Port;
@@ -183,5 +184,5 @@ pub fn router(node: &Node) -> Router {
 
 /// Serves an HTTP request without a connection.
 pub async fn respond(node: &Node, request: Request<Body>) -> Response<Body> {
-    router(node).respond(request).await
+    router(node).respond(&CallMemory::for_member(), request).await
 }

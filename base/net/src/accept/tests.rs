@@ -12,6 +12,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use super::*;
+use crate::memory::CallMemory;
 use crate::tls::{ClientCertificate, Tls};
 use crate::{CallResponse, ListenUrl, Parsed, Url};
 
@@ -25,9 +26,10 @@ struct Server;
 
 impl Handler for Server {
     type Method = !;
+    type Admitted = ();
     type FastRequest = !;
 
-    async fn respond(&self, request: Request<Body>) -> Response<Body> {
+    async fn respond(&self, _: &CallMemory<'_>, request: Request<Body>) -> Response<Body> {
         Response::new(match request.uri().path() {
             "/watch" => Body::from_stream(stream::pending::<io::Result<Bytes>>()),
             "/pieces" => Body::from_stream(stream::iter([io::Result::Ok("piece")])),
@@ -40,14 +42,17 @@ impl Handler for Server {
         None
     }
 
-    fn call(
-        self: &Arc<Self>,
-        _: !,
+    fn admit(
+        &self,
+        method: !,
         _: &quorate_http2::Request,
         _: Option<&ClientCertificate>,
-        _: Bytes,
-    ) -> impl Future<Output = CallResponse> + Send + use<> {
-        std::future::pending()
+    ) -> Result<(), Box<Response<Body>>> {
+        match method {}
+    }
+
+    async fn call(&self, _: &CallMemory<'_>, method: !, (): (), _: Bytes) -> CallResponse {
+        match method {}
     }
 
     fn parse_fast(&self, _: &[u8]) -> Parsed<!> {
@@ -56,6 +61,7 @@ impl Handler for Server {
 
     async fn respond_fast(
         &self,
+        _: &CallMemory<'_>,
         request: !,
         _: Option<&ClientCertificate>,
         _: impl Fn() -> bool + Send,

@@ -14,7 +14,7 @@ use axum_core::BoxError;
 use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 
-use crate::memory::{Purpose, Refusal, Reservation};
+use crate::memory::{Client, Purpose, Refusal, Reservation};
 
 /// Data is appended to an unread piece below this length, so that tiny frames need no more memory
 /// than their bytes.
@@ -49,11 +49,11 @@ enum End {
 #[error("the client cancelled the request")]
 struct Cancelled;
 
-pub(super) fn channel(purpose: Purpose) -> (BodySender, BodyReceiver) {
+pub(super) fn channel(client: &Client, purpose: Purpose) -> (BodySender, BodyReceiver) {
     let pipe = Arc::new(Mutex::new(Pipe {
         pieces: VecDeque::new(),
         unread: 0,
-        reservation: Reservation::new(purpose),
+        reservation: client.reservation(purpose),
         end: End::Pending,
         read: 0,
         reader: None,
@@ -168,28 +168,25 @@ mod tests {
     use super::*;
     use crate::body::{BodyError, next_frame};
     use crate::memory::tests::{MIB, connection, pool};
-    use crate::open::CONNECTION;
 
     #[tokio::test]
     async fn arriving_1_unread_bytes_are_reserved_and_refused_beyond_the_pool() {
         let pool = pool(MIB);
-        let test = async {
-            let (sender, receiver) = channel(Purpose::Input);
-            for _ in 0..100 * MIN_PIECE_BYTES {
-                sender.send(b"x", false);
-            }
-            assert_eq!(lock(&sender.0).pieces.len(), 100);
-            assert_eq!(pool.reserved_bytes(), 100 * MIN_PIECE_BYTES as u64);
-            sender.send(&vec![0; MIB as usize], false);
-            sender.send(b"after a gap", true);
-            let mut body = axum_core::body::Body::new(receiver);
-            for _ in 0..100 {
-                assert!(matches!(next_frame(&mut body).await, Some(Ok(_))));
-            }
-            let end = next_frame(&mut body).await;
-            assert!(matches!(end, Some(Err(BodyError::NoMemory(_)))));
-            assert_eq!(pool.reserved_bytes(), 0);
-        };
-        CONNECTION.scope(connection(&pool), test).await;
+        let client = Client::of(&connection(&pool));
+        let (sender, receiver) = channel(&client, Purpose::Input);
+        for _ in 0..100 * MIN_PIECE_BYTES {
+            sender.send(b"x", false);
+        }
+        assert_eq!(lock(&sender.0).pieces.len(), 100);
+        assert_eq!(pool.reserved_bytes(), 100 * MIN_PIECE_BYTES as u64);
+        sender.send(&vec![0; MIB as usize], false);
+        sender.send(b"after a gap", true);
+        let mut body = axum_core::body::Body::new(receiver);
+        for _ in 0..100 {
+            assert!(matches!(next_frame(&mut body).await, Some(Ok(_))));
+        }
+        let end = next_frame(&mut body).await;
+        assert!(matches!(end, Some(Err(BodyError::NoMemory(_)))));
+        assert_eq!(pool.reserved_bytes(), 0);
     }
 }

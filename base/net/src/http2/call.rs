@@ -13,7 +13,7 @@ use quorate_http2::{Connection, Reason};
 use super::body::BodySender;
 use super::convert;
 use super::wakers::CallWaker;
-use crate::memory::Scope;
+use crate::memory::{CallMemory, Client};
 use crate::{Counters, panics};
 
 /// Maximum number of pieces of one response that are sent before other calls are polled.
@@ -36,24 +36,25 @@ pub struct WakesItself;
 pub struct Continuous;
 
 /// A request whose response is not complete.
-pub(super) struct Call {
-    work: Work,
+pub(super) struct Call<'a> {
+    work: Work<'a>,
     is_grpc: bool,
     pub(super) waker: Arc<CallWaker>,
     /// Receives the rest of the request's body.
     pub(super) body: Option<BodySender>,
     pub(super) size: CallSize,
-    memory: Scope,
 }
 
-enum Work {
-    Handling(ResponseFuture),
-    Sending(Sending),
+enum Work<'a> {
+    Handling(ResponseFuture<'a>),
+    /// Boxed to keep unary calls small.
+    Sending(Box<Sending<'a>>),
 }
 
 /// The rest of a response.
-pub(super) struct Sending {
+pub(super) struct Sending<'a> {
     body: Body,
+    memory: CallMemory<'a>,
     /// See [`WakesItself`].
     wakes_itself: bool,
     /// See [`Continuous`].
@@ -78,42 +79,58 @@ impl CallSize {
 }
 
 /// The handler's work until the head of the response is known.
-pub(super) type ResponseFuture = Pin<Box<dyn Future<Output = Encoded> + Send>>;
+pub(super) type ResponseFuture<'a> = Pin<Box<dyn Future<Output = Encoded<'a>> + Send + 'a>>;
 
 /// The beginning of a response.
-pub(super) enum Encoded {
-    /// A gRPC message in its frame, which is the whole response.
+pub(super) enum Encoded<'a> {
+    /// A gRPC message in its frame, which is the whole response. It was handed over already.
     Message(Bytes),
     /// A header block, and a body if there is one.
-    Head(Vec<u8>, Option<Sending>),
+    Head(Vec<u8>, Option<Box<Sending<'a>>>),
 }
 
-impl Encoded {
+impl<'a> Encoded<'a> {
     /// The response to HEAD has no body.
-    pub(super) fn new(response: Response<Body>, is_grpc: bool, is_head: bool) -> Self {
+    pub(super) fn new(
+        response: Response<Body>,
+        memory: CallMemory<'a>,
+        is_grpc: bool,
+        is_head: bool,
+    ) -> Self {
         let (parts, body) = response.into_parts();
         let head = convert::head(&parts, body.size_hint().exact(), is_grpc);
-        let is_empty = is_head || body.is_end_stream();
+        if is_head || body.is_end_stream() {
+            return Self::Head(head, None);
+        }
         let sending = Sending {
             body,
+            memory,
             wakes_itself: parts.extensions.get::<WakesItself>().is_some(),
             is_continuous: parts.extensions.get::<Continuous>().is_some(),
             has_begun: false,
         };
-        Self::Head(head, (!is_empty).then_some(sending))
+        Self::Head(head, Some(Box::new(sending)))
+    }
+
+    /// The work of a call that has failed without a handler.
+    pub(super) fn ready(
+        response: Response<Body>,
+        client: &'a Client,
+        is_grpc: bool,
+    ) -> ResponseFuture<'a> {
+        Box::pin(std::future::ready(Self::new(response, CallMemory::new(client), is_grpc, false)))
     }
 }
 
-impl Call {
+impl<'a> Call<'a> {
     pub(super) fn new(
-        handling: ResponseFuture,
+        handling: ResponseFuture<'a>,
         is_grpc: bool,
         waker: Arc<CallWaker>,
         body: Option<BodySender>,
         size: CallSize,
     ) -> Self {
-        let memory = Scope::default();
-        Self { work: Work::Handling(handling), is_grpc, waker, body, size, memory }
+        Self { work: Work::Handling(handling), is_grpc, waker, body, size }
     }
 
     /// See [`Continuous`].
@@ -127,14 +144,14 @@ impl Call {
         http2: &mut Connection,
         stream: u32,
         counters: &Counters,
+        client: &'a Client,
     ) -> Poll<()> {
         let panic = match panics::catch(counters, || self.poll_work(http2, stream)) {
             Ok(polled) => return polled,
             Err(panic) => panic,
         };
-        let failed = Encoded::new(panics::response(self.is_grpc), self.is_grpc, false);
-        let failed = Work::Handling(Box::pin(std::future::ready(failed)));
-        let work = std::mem::replace(&mut self.work, failed);
+        let failed = Encoded::ready(panics::response(self.is_grpc), client, self.is_grpc);
+        let work = std::mem::replace(&mut self.work, Work::Handling(failed));
         let has_begun = matches!(work, Work::Sending(_));
         panics::drop_unwinding(work, panic);
         // The status was already sent, so resetting the stream is the only way to signal failure.
@@ -151,10 +168,9 @@ impl Call {
         let mut context = Context::from_waker(&waker);
         let mut polled = Poll::Pending;
         if let Work::Handling(handling) = &mut self.work {
-            match self.memory.enter(|| handling.as_mut().poll(&mut context)) {
+            match handling.as_mut().poll(&mut context) {
                 Poll::Pending => {}
                 Poll::Ready(Encoded::Message(message)) => {
-                    let message = self.memory.hand_over(message);
                     http2.respond(stream, GRPC_HEAD, message, Bytes::from_static(GRPC_OK));
                     return Poll::Ready(());
                 }
@@ -173,7 +189,7 @@ impl Call {
             }
         }
         if let Work::Sending(sending) = &mut self.work {
-            polled = sending.poll(http2, stream, &mut self.memory, &mut context);
+            polled = sending.poll(http2, stream, &mut context);
         }
         // Reopen the flow-control window only by what the handler has consumed.
         if let Some(body) = &self.body {
@@ -183,23 +199,16 @@ impl Call {
     }
 }
 
-impl Sending {
+impl Sending<'_> {
     /// Sends pieces while there is room. Ready after the last one.
-    fn poll(
-        &mut self,
-        http2: &mut Connection,
-        stream: u32,
-        memory: &mut Scope,
-        context: &mut Context<'_>,
-    ) -> Poll<()> {
+    fn poll(&mut self, http2: &mut Connection, stream: u32, context: &mut Context<'_>) -> Poll<()> {
         for _ in 0..PIECES {
             if std::mem::replace(&mut self.has_begun, true) && !http2.has_room(stream) {
                 // No waker is needed: the connection polls this call again when the stream has
                 // room.
                 return Poll::Pending;
             }
-            let frame = match ready!(memory.enter(|| Pin::new(&mut self.body).poll_frame(context)))
-            {
+            let frame = match ready!(Pin::new(&mut self.body).poll_frame(context)) {
                 Some(Ok(frame)) => frame,
                 Some(Err(error)) => {
                     tracing::debug!(%error, "a response was cut off");
@@ -214,7 +223,7 @@ impl Sending {
             let ended = match frame.into_data() {
                 Ok(data) => {
                     let ended = self.body.is_end_stream();
-                    http2.data(stream, memory.hand_over(data), ended);
+                    http2.data(stream, self.memory.hand_over(data), ended);
                     ended
                 }
                 Err(frame) => {

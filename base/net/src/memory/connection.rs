@@ -3,8 +3,8 @@
 use quorate_memory::{Owner, Purpose};
 
 use super::ALLOWANCE_BYTES;
-use super::reservation::Reservation;
-use crate::open::CONNECTION;
+use super::reservation::{Client, Reservation};
+use crate::open::OpenConnection;
 
 /// Counts that memory in steps of [`ALLOWANCE_BYTES`], so that most polls take no lock.
 #[derive(Debug)]
@@ -17,18 +17,16 @@ pub(crate) struct ConnectionCharge {
     due_bytes: Option<u64>,
 }
 
-impl Default for ConnectionCharge {
-    fn default() -> Self {
+impl ConnectionCharge {
+    pub(crate) fn new(client: &Client) -> Self {
         Self {
-            calls: Reservation::new(Purpose::Resident),
+            calls: client.reservation(Purpose::Resident),
             owner: None,
-            output: Reservation::new(Purpose::Output),
+            output: client.reservation(Purpose::Output),
             due_bytes: None,
         }
     }
-}
 
-impl ConnectionCharge {
     /// Whether its calls may have `call_bytes` in all. A call can stay for as long as its client
     /// likes, so it must be refused before it begins.
     #[inline]
@@ -38,9 +36,10 @@ impl ConnectionCharge {
 
     fn try_grow(&mut self, call_bytes: u64) -> bool {
         // The client may have logged in, or authentication may have been enabled.
-        let owner = CONNECTION.try_with(|connection| connection.memory_owner()).ok();
+        let client = self.calls.client();
+        let owner = client.connection().map(OpenConnection::memory_owner);
         if owner != self.owner {
-            let mut calls = Reservation::new(Purpose::Resident);
+            let mut calls = client.reservation(Purpose::Resident);
             calls.charge(self.calls.bytes());
             self.calls = calls;
             self.owner = owner;
@@ -52,6 +51,14 @@ impl ConnectionCharge {
     /// `unsent_bytes`, and the connection has sent `sent_bytes` since it began.
     #[inline]
     pub(crate) fn update(&mut self, call_bytes: u64, unsent_bytes: u64, sent_bytes: u64) {
+        // After most polls, everything was sent, and nothing is reserved.
+        let counted_bytes = unsent_bytes | self.calls.bytes() | self.output.bytes();
+        if counted_bytes != 0 || self.due_bytes.is_some() {
+            self.resize(call_bytes, unsent_bytes, sent_bytes);
+        }
+    }
+
+    fn resize(&mut self, call_bytes: u64, unsent_bytes: u64, sent_bytes: u64) {
         if call_bytes + ALLOWANCE_BYTES <= self.calls.bytes() {
             self.calls.shrink(if call_bytes < ALLOWANCE_BYTES { 0 } else { call_bytes });
         }
@@ -60,7 +67,7 @@ impl ConnectionCharge {
         if bytes.abs_diff(self.output.bytes()) >= ALLOWANCE_BYTES {
             if self.output.bytes() == 0 {
                 // The client may have logged in since the last charge.
-                self.output = Reservation::new(Purpose::Output);
+                self.output.clear();
                 self.due_bytes = None;
             }
             self.output.charge(if bytes < ALLOWANCE_BYTES { 0 } else { bytes });

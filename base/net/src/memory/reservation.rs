@@ -9,48 +9,54 @@ use bytes::Bytes;
 use quorate_memory::{HoldId, Purpose, Refusal};
 
 use super::ALLOWANCE_BYTES;
-use crate::open::{CONNECTION, OpenConnection};
+use crate::open::OpenConnection;
 
 /// Input of up to this many bytes is never refused: it needs less memory than its stream does, and
 /// leases must be renewed while long requests use up the pool.
 const ALWAYS_ACCEPTED_BYTES: u64 = 1 << 10;
 
-/// Bytes of the pool, for the client of the task that first gives it a size.
+/// Bytes of the pool, for the client whose [`Client::reservation`] has made it.
 #[derive(Debug)]
 pub struct Reservation {
+    client: Client,
     purpose: Purpose,
     bytes: u64,
-    hold: Option<(Arc<OpenConnection>, HoldId)>,
+    /// Opened for the client's user of that moment, when it first gets a size.
+    hold: Option<HoldId>,
 }
 
 impl Reservation {
-    /// An empty reservation, which costs nothing.
-    #[inline]
-    pub const fn new(purpose: Purpose) -> Self {
-        Self { purpose, bytes: 0, hold: None }
-    }
-
-    /// An empty reservation for the client of this task, which another thread may resize.
-    pub fn for_thread(purpose: Purpose) -> Self {
-        let mut reservation = Self::new(purpose);
-        reservation.open();
-        reservation
-    }
-
-    /// Waits in turn for `bytes` of work. The call keeps `held_bytes` meanwhile.
-    pub(super) async fn wait(bytes: u64, held_bytes: u64) -> Result<Self, Refusal> {
-        let mut reservation = Self::for_thread(Purpose::Work);
-        if let Some((connection, id)) = &reservation.hold {
-            let answer = connection.pool.claim(*id, bytes, held_bytes).await;
+    /// Waits in turn for `bytes`. The call keeps `held_bytes` meanwhile.
+    pub(super) async fn wait(mut self, bytes: u64, held_bytes: u64) -> Result<Self, Refusal> {
+        if let Some((connection, id)) = self.open() {
+            let answer = connection.pool.claim(id, bytes, held_bytes).await;
             answer.expect("the pool answers each claim")?;
         }
-        reservation.note_size(bytes);
-        Ok(reservation)
+        self.note_size(bytes);
+        Ok(self)
     }
 
-    /// What it is for.
-    pub(crate) fn purpose(&self) -> Purpose {
-        self.purpose
+    /// Moves its bytes to the result, and leaves it empty.
+    pub fn take(&mut self) -> Self {
+        let empty = self.client.reservation(self.purpose);
+        std::mem::replace(self, empty)
+    }
+
+    /// Gives all of it back. If it grows again, it counts for the client's user of that moment.
+    #[inline]
+    pub(crate) fn clear(&mut self) {
+        let bytes = std::mem::take(&mut self.bytes);
+        if let Some(id) = self.hold.take()
+            && let Some(connection) = &self.client.0
+        {
+            connection.reserved_bytes.fetch_sub(bytes, Relaxed);
+            connection.pool.close(connection, id);
+        }
+    }
+
+    /// The client for which it counts.
+    pub(super) fn client(&self) -> &Client {
+        &self.client
     }
 
     /// Its size, in bytes.
@@ -80,9 +86,9 @@ impl Reservation {
         let is_final = self.purpose != Purpose::Work;
         if let Some((connection, id)) = self.open() {
             let resized = connection.pool.with_ledger(|ledger, now_ms| {
-                ledger.try_resize(*id, bytes, now_ms)?;
+                ledger.try_resize(id, bytes, now_ms)?;
                 if begins_input {
-                    ledger.await_client(*id, Some(now_ms));
+                    ledger.await_client(id, Some(now_ms));
                 }
                 Ok(())
             });
@@ -111,7 +117,7 @@ impl Reservation {
     /// Sets its size, for memory that cannot be refused any more.
     pub fn charge(&mut self, bytes: u64) {
         if let Some((connection, id)) = self.open() {
-            connection.pool.with_ledger(|ledger, now_ms| ledger.charge(*id, bytes, now_ms));
+            connection.pool.with_ledger(|ledger, now_ms| ledger.charge(id, bytes, now_ms));
         }
         self.note_size(bytes);
     }
@@ -120,7 +126,7 @@ impl Reservation {
     pub fn await_client(&mut self, is_awaited: bool) {
         if let Some((connection, id)) = self.open() {
             let since = |now_ms| is_awaited.then_some(now_ms);
-            connection.pool.with_ledger(|ledger, now_ms| ledger.await_client(*id, since(now_ms)));
+            connection.pool.with_ledger(|ledger, now_ms| ledger.await_client(id, since(now_ms)));
         }
     }
 
@@ -129,19 +135,17 @@ impl Reservation {
         Bytes::from_owner(ReservedBuffer { buffer, _reservation: reservation })
     }
 
-    fn open(&mut self) -> Option<&(Arc<OpenConnection>, HoldId)> {
-        if self.hold.is_none() {
-            let open = |connection: &Arc<OpenConnection>| {
-                let owner = connection.memory_owner();
-                (connection.clone(), connection.pool.open(connection, owner, self.purpose))
-            };
-            self.hold = CONNECTION.try_with(open).ok();
-        }
-        self.hold.as_ref()
+    /// Returns `None` for the member itself.
+    fn open(&mut self) -> Option<(&Arc<OpenConnection>, HoldId)> {
+        let connection = self.client.0.as_ref()?;
+        let id = self.hold.get_or_insert_with(|| {
+            connection.pool.open(connection, connection.memory_owner(), self.purpose)
+        });
+        Some((connection, *id))
     }
 
     fn note_size(&mut self, bytes: u64) {
-        if let Some((connection, _)) = &self.hold {
+        if let Some(connection) = &self.client.0 {
             // The difference wraps around if it shrinks, and so does the addition.
             connection.reserved_bytes.fetch_add(bytes.wrapping_sub(self.bytes), Relaxed);
         }
@@ -158,42 +162,53 @@ impl AsRef<Self> for Reservation {
 impl Drop for Reservation {
     #[inline]
     fn drop(&mut self) {
-        if let Some((connection, id)) = &self.hold {
-            connection.reserved_bytes.fetch_sub(self.bytes, Relaxed);
-            connection.pool.close(connection, *id);
-        }
+        self.clear();
     }
 }
 
-/// The client of a task, for whom other threads reserve memory.
-#[derive(Clone, Default)]
+/// The connection for which memory is reserved, or the member itself.
+#[derive(Clone, Debug)]
 pub struct Client(Option<Arc<OpenConnection>>);
 
 impl Client {
-    /// That of this task.
-    pub fn current() -> Self {
-        Self(CONNECTION.try_with(Arc::clone).ok())
+    /// The member itself. Its reservations are not counted, never wait and are never refused.
+    #[inline]
+    pub const fn member() -> Self {
+        Self(None)
+    }
+
+    pub(crate) fn of(connection: &Arc<OpenConnection>) -> Self {
+        Self(Some(connection.clone()))
+    }
+
+    #[inline]
+    pub(crate) fn connection(&self) -> Option<&OpenConnection> {
+        self.0.as_deref()
+    }
+
+    /// The most that this client can reserve, in bytes.
+    pub fn share_bytes(&self) -> u64 {
+        let Some(connection) = &self.0 else { return u64::MAX };
+        connection.memory_owner().share(connection.pool.capacity_bytes())
+    }
+
+    /// An empty reservation, which takes no lock until it grows. Any thread may resize it.
+    #[inline]
+    pub fn reservation(&self, purpose: Purpose) -> Reservation {
+        Reservation { client: self.clone(), purpose, bytes: 0, hold: None }
     }
 
     /// Blocks this thread until it is the client's turn for `bytes`.
     ///
     /// # Errors
-    /// As [`super::reserve`].
+    /// As [`super::CallMemory::reserve`].
     pub fn blocking_reserve(&self, bytes: u64) -> Result<Reservation, Refusal> {
-        match &self.0 {
-            Some(connection) if bytes > ALLOWANCE_BYTES => {
-                let wait = CONNECTION.scope(connection.clone(), Reservation::wait(bytes, 0));
-                // The thread may be inside a runtime of its own, which cannot run meanwhile.
-                futures_executor::block_on(tokio::task::unconstrained(wait))
-            }
-            _ => Ok(Reservation::new(Purpose::Work)),
+        let reservation = self.reservation(Purpose::Work);
+        if bytes <= ALLOWANCE_BYTES {
+            return Ok(reservation);
         }
-    }
-
-    /// An empty reservation for this client.
-    pub fn reservation(&self, purpose: Purpose) -> Reservation {
-        let Some(connection) = &self.0 else { return Reservation::new(purpose) };
-        CONNECTION.sync_scope(connection.clone(), || Reservation::for_thread(purpose))
+        // The thread may be inside a runtime of its own, which cannot run meanwhile.
+        futures_executor::block_on(tokio::task::unconstrained(reservation.wait(bytes, 0)))
     }
 }
 
@@ -223,17 +238,14 @@ enum RoomState {
     /// The last attempt needed this many bytes.
     Short(u64),
     Waiting(Wait),
-    /// The next attempt that needs more memory fails for good.
-    Refused(Refusal),
-}
-
-impl Default for Room {
-    fn default() -> Self {
-        Self { reservation: Reservation::new(Purpose::Work), state: RoomState::Ready }
-    }
 }
 
 impl Room {
+    /// An empty room.
+    pub fn new(client: &Client) -> Self {
+        Self { reservation: client.reservation(Purpose::Work), state: RoomState::Ready }
+    }
+
     /// What is reserved, in bytes.
     #[inline]
     pub fn bytes(&self) -> u64 {
@@ -251,55 +263,39 @@ impl Room {
         }
         // Rounded up, so that work of many small parts seldom takes the pool's lock.
         let bytes = bytes.next_multiple_of(ALLOWANCE_BYTES);
-        let previous = std::mem::replace(&mut self.state, RoomState::Ready);
         let resized = self.reservation.try_resize(bytes);
-        match (resized, previous) {
-            (Err(Refusal::Busy), RoomState::Refused(refusal)) => return Err(refusal),
-            (Err(Refusal::Busy), _) => self.state = RoomState::Short(bytes),
-            (Ok(()) | Err(Refusal::TooLarge { .. }), _) => {}
-        }
+        self.state = match resized {
+            Err(Refusal::Busy) => RoomState::Short(bytes),
+            Ok(()) | Err(Refusal::TooLarge { .. }) => RoomState::Ready,
+        };
         resized
     }
 
-    /// Whether [`Self::poll_wait`] has something to wait for.
-    #[inline]
-    pub fn is_short(&self) -> bool {
-        matches!(self.state, RoomState::Short(_) | RoomState::Waiting(_))
-    }
-
-    /// Gives up what is reserved, and waits for all that the last attempt needed. The call keeps
-    /// `held_bytes` meanwhile. Ready when the work can be repeated.
-    pub fn poll_wait(&mut self, context: &mut Context<'_>, held_bytes: u64) -> Poll<()> {
+    /// Gives up what is reserved, and waits for all that the last attempt has lacked, if anything.
+    /// The call keeps `held_bytes` meanwhile.
+    ///
+    /// # Errors
+    /// As [`super::CallMemory::reserve`].
+    pub fn poll_wait(
+        &mut self,
+        context: &mut Context<'_>,
+        held_bytes: u64,
+    ) -> Poll<Result<(), Refusal>> {
         if let RoomState::Short(bytes) = self.state {
-            self.take();
-            self.state = RoomState::Waiting(Box::pin(Reservation::wait(bytes, held_bytes)));
+            self.reservation.clear();
+            let wait = self.reservation.take().wait(bytes, held_bytes);
+            self.state = RoomState::Waiting(Box::pin(wait));
         }
         if let RoomState::Waiting(wait) = &mut self.state {
-            self.state = match ready!(wait.as_mut().poll(context)) {
-                Ok(reservation) => {
-                    self.reservation = reservation;
-                    RoomState::Ready
-                }
-                Err(refusal) => RoomState::Refused(refusal),
-            };
-        }
-        Poll::Ready(())
-    }
-
-    /// Forgets that the last wait has ended without memory, so that the next attempt waits again.
-    pub fn retry(&mut self) {
-        if let RoomState::Refused(_) = self.state {
+            let granted = ready!(wait.as_mut().poll(context));
             self.state = RoomState::Ready;
+            self.reservation = granted?;
         }
+        Poll::Ready(Ok(()))
     }
 
     /// What is reserved, to change it.
     pub fn reservation(&mut self) -> &mut Reservation {
         &mut self.reservation
-    }
-
-    /// Removes what is reserved.
-    pub fn take(&mut self) -> Reservation {
-        std::mem::replace(&mut self.reservation, Reservation::new(Purpose::Work))
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::limits::Role;
+use crate::memory::CallMemory;
 use crate::tls::{ClientCertificate, Tls};
 use crate::{
     CallResponse, ClientThreads, Counters, Handler, ListenUrl, Listener, Parsed, Port, Url,
@@ -19,9 +20,10 @@ struct Faulty;
 
 impl Handler for Faulty {
     type Method = bool;
+    type Admitted = ();
     type FastRequest = ();
 
-    async fn respond(&self, request: Request<Body>) -> Response<Body> {
+    async fn respond(&self, _: &CallMemory<'_>, request: Request<Body>) -> Response<Body> {
         let path = request.uri().path().to_owned();
         assert_ne!(path, "/head");
         let pieces = stream::iter(["first", "second"]).map(move |piece| {
@@ -35,15 +37,18 @@ impl Handler for Faulty {
         path.starts_with(b"/call").then_some(path == b"/call/begin")
     }
 
-    fn call(
-        self: &Arc<Self>,
+    fn admit(
+        &self,
         panics_at_once: bool,
         _: &quorate_http2::Request,
         _: Option<&ClientCertificate>,
-        _: Bytes,
-    ) -> impl Future<Output = CallResponse> + Send + use<> {
+    ) -> Result<(), Box<Response<Body>>> {
         assert!(!panics_at_once);
-        async { panic!("a bug") }
+        Ok(())
+    }
+
+    async fn call(&self, _: &CallMemory<'_>, _: bool, (): (), _: Bytes) -> CallResponse {
+        panic!("a bug")
     }
 
     fn parse_fast(&self, input: &[u8]) -> Parsed<()> {
@@ -55,6 +60,7 @@ impl Handler for Faulty {
 
     async fn respond_fast(
         &self,
+        _: &CallMemory<'_>,
         (): (),
         _: Option<&ClientCertificate>,
         _: impl Fn() -> bool + Send,

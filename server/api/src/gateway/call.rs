@@ -4,6 +4,7 @@ use axum_core::body::Body;
 use bytes::{Buf, Bytes};
 use http::{HeaderMap, Request};
 use http_body_util::BodyExt;
+use quorate_net::memory::CallMemory;
 use quorate_proto::method::Method;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Status};
@@ -27,11 +28,12 @@ impl Replies {
     /// The status of a call that failed before its first reply.
     pub(super) async fn open(
         api: &Api,
+        memory: &CallMemory<'_>,
         method: Method,
         request: Request<Body>,
         deadline: Option<Instant>,
     ) -> Result<Self, Status> {
-        let response = with_deadline(deadline, api.serve(method, request)).await?;
+        let response = with_deadline(deadline, api.serve(memory, method, request)).await?;
         // A call that fails before its first reply has its status in the headers, not in trailers.
         check_status(response.headers())?;
         Ok(Self { body: response.into_body(), received: Bytes::new(), has_begun: false, deadline })

@@ -10,7 +10,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use prost::encoding::decode_varint;
 use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
-use quorate_net::memory;
+use quorate_net::memory::CallMemory;
 use tonic::Status;
 
 use crate::grpc::wire::{Content, Fields};
@@ -22,15 +22,23 @@ const MAX_ERROR_BYTES: usize = 16 << 10;
 const SHORT_BYTES: usize = 4 << 10;
 
 /// Encodes a reply of a streaming call as a line of the response.
-pub(super) fn line(descriptor: &MessageDescriptor, reply: Result<&[u8], &Status>) -> Vec<u8> {
+pub(super) fn line(
+    memory: &CallMemory<'_>,
+    descriptor: &MessageDescriptor,
+    reply: Result<&[u8], &Status>,
+) -> Vec<u8> {
     match reply {
-        Ok(reply) => encode_between(b"{\"result\":", descriptor, reply, b"}\n"),
+        Ok(reply) => encode_between(memory, b"{\"result\":", descriptor, reply, b"}\n"),
         Err(status) => format!("{{\"error\":{}}}\n", error(status)).into_bytes(),
     }
 }
 
-pub(super) fn encode(descriptor: &MessageDescriptor, reply: &[u8]) -> Vec<u8> {
-    encode_between(b"", descriptor, reply, b"")
+pub(super) fn encode(
+    memory: &CallMemory<'_>,
+    descriptor: &MessageDescriptor,
+    reply: &[u8],
+) -> Vec<u8> {
+    encode_between(memory, b"", descriptor, reply, b"")
 }
 
 /// The body of a failed call. Clients of etcd 3.4 read its text from the field `error`.
@@ -47,6 +55,7 @@ fn error(status: &Status) -> serde_json::Value {
 }
 
 fn encode_between(
+    memory: &CallMemory<'_>,
     before: &[u8],
     descriptor: &MessageDescriptor,
     reply: &[u8],
@@ -56,7 +65,7 @@ fn encode_between(
     if reply.len() > SHORT_BYTES {
         write_message(&mut length, descriptor, reply).expect("counting cannot fail");
         // The call has reserved an estimate of this.
-        memory::charge((reply.len() + length.0) as u64);
+        memory.charge((reply.len() + length.0) as u64);
     }
     let mut text = Vec::with_capacity(length.0);
     text.extend_from_slice(before);
@@ -209,7 +218,7 @@ mod tests {
             let mut expected = Vec::new();
             let serializer = &mut serde_json::Serializer::new(&mut expected);
             message.serialize_with_options(serializer, &options).unwrap();
-            let text = encode(&output, &message.encode_to_vec());
+            let text = encode(&CallMemory::for_member(), &output, &message.encode_to_vec());
             assert_eq!(text.escape_ascii().to_string(), expected.escape_ascii().to_string());
             assert!(message.encoded_len() <= SHORT_BYTES || text.capacity() == text.len());
         }

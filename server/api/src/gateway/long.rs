@@ -10,7 +10,7 @@ use axum_core::body::Body;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use prost_reflect::MessageDescriptor;
-use quorate_net::memory;
+use quorate_net::memory::CallMemory;
 use tonic::Status;
 
 use super::call::Replies;
@@ -21,26 +21,28 @@ const ARRAY: &[u8] = b"\"kvs\":[";
 
 /// The response body for a reply that begins with `parts`.
 pub(super) fn body(
+    memory: &CallMemory<'_>,
     parts: [Bytes; 2],
     replies: Replies,
     descriptor: &'static MessageDescriptor,
 ) -> Body {
     let mut joiner = ObjectJoiner::default();
     // Both are converted now, so that neither waits for the client without a reservation.
-    let [mut first, second] = parts.map(|part| joiner.join(encode(descriptor, &part)));
-    memory::charge(2 * (first.len() + second.len()) as u64);
+    let [mut first, second] = parts.map(|part| joiner.join(encode(memory, descriptor, &part)));
+    memory.charge(2 * (first.len() + second.len()) as u64);
     first.reserve_exact(second.len());
     first.extend_from_slice(&second);
-    let rest = stream::try_unfold(Some((replies, joiner)), move |state| async move {
-        let Some((mut replies, mut joiner)) = state else {
+    let start = Some((memory.share(), replies, joiner));
+    let rest = stream::try_unfold(start, move |state| async move {
+        let Some((memory, mut replies, mut joiner)) = state else {
             return Ok::<_, Status>(None);
         };
         // The HTTP status has already been sent, so an error can only abort the body.
         let Some(part) = replies.part().await? else {
             return Ok(Some((joiner.end().to_vec(), None)));
         };
-        let piece = joiner.join(encode(descriptor, &part));
-        Ok(Some((piece, Some((replies, joiner)))))
+        let piece = joiner.join(encode(&memory, descriptor, &part));
+        Ok(Some((piece, Some((memory, replies, joiner)))))
     });
     Body::from_stream(stream::iter([Ok(first)]).chain(rest))
 }

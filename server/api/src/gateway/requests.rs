@@ -11,7 +11,7 @@ use hyper::body::{Body as _, Frame};
 use prost_reflect::MessageDescriptor;
 use quorate_auth::Caller;
 use quorate_net::body::{BodyError, MAX_ANONYMOUS_BYTES, next_frame};
-use quorate_net::memory::{self, Reservation};
+use quorate_net::memory::{CallMemory, Reservation};
 use quorate_proto::method::Method;
 use tonic::Status;
 
@@ -27,6 +27,7 @@ pub(super) const JSON_FACTOR: usize = 4;
 /// The messages in the body of a request.
 pub(super) struct Requests {
     api: Api,
+    memory: CallMemory<'static>,
     method: Method,
     caller: Caller,
     body: Body,
@@ -48,6 +49,7 @@ enum Admission {
 impl Requests {
     pub(super) fn new(
         api: Api,
+        memory: &CallMemory<'_>,
         method: Method,
         input: &'static MessageDescriptor,
         caller: Caller,
@@ -55,10 +57,11 @@ impl Requests {
     ) -> Self {
         Self {
             api,
+            memory: memory.share(),
             method,
             caller,
             body,
-            reader: Reader::new(input_purpose(method)),
+            reader: Reader::new(memory.client(), input_purpose(method)),
             has_ended: false,
             admission: Admission::Unchecked,
             input,
@@ -120,7 +123,7 @@ impl Requests {
 
     /// Returns the next message, framed for gRPC, if it has arrived.
     async fn next(&mut self) -> Result<Next, Status> {
-        let next = self.reader.next(self.has_ended);
+        let next = self.reader.next(&self.memory, self.has_ended);
         let text = match next.map_err(Status::invalid_argument)? {
             Next::Value(text) => text,
             other => return Ok(other),
@@ -130,7 +133,7 @@ impl Requests {
             return Ok(Next::Value(decode::message(&text, self.input, limit)?.into()));
         }
         let bytes = decode::memory_bytes(text.len(), limit);
-        let mut reservation = memory::reserve_apart(bytes).await.map_err(status::no_memory)?;
+        let mut reservation = self.memory.reserve_apart(bytes).await.map_err(status::no_memory)?;
         let message = decode::message(&text, self.input, limit)?;
         reservation.shrink(message.capacity() as u64);
         Ok(Next::Value(Reservation::attach(reservation, message.into())))

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use quorate_net::body::InputBuffer;
-use quorate_net::memory::{Purpose, Refusal};
+use quorate_net::memory::{CallMemory, Client, Purpose, Refusal};
 
 /// The result of [`Reader::next`].
 pub(super) enum Next {
@@ -18,7 +18,6 @@ pub(super) enum Next {
 }
 
 /// Splits a body into values.
-#[derive(Default)]
 pub(super) struct Reader {
     received: InputBuffer,
     /// Number of received bytes that were examined.
@@ -30,8 +29,14 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    pub(super) fn new(purpose: Purpose) -> Self {
-        Self { received: InputBuffer::new(purpose), ..Self::default() }
+    pub(super) fn new(client: &Client, purpose: Purpose) -> Self {
+        Self {
+            received: InputBuffer::new(client, purpose),
+            examined: 0,
+            depth: 0,
+            in_string: false,
+            is_escaped: false,
+        }
     }
 
     /// See [`InputBuffer::push`].
@@ -48,13 +53,17 @@ impl Reader {
     ///
     /// # Errors
     /// If the body ends within a value.
-    pub(super) fn next(&mut self, ended: bool) -> Result<Next, &'static str> {
+    pub(super) fn next(
+        &mut self,
+        memory: &CallMemory<'_>,
+        ended: bool,
+    ) -> Result<Next, &'static str> {
         while let Some(&byte) = self.received.get(self.examined) {
             let is_outside = self.depth == 0 && !self.in_string;
             // Top-level whitespace ends a bare number or literal, and is skipped otherwise.
             if is_outside && byte.is_ascii_whitespace() {
                 if self.examined > 0 {
-                    return Ok(self.value());
+                    return Ok(self.value(memory));
                 }
                 self.received.advance(1);
                 continue;
@@ -71,19 +80,19 @@ impl Reader {
             }
             let may_end = matches!(byte, b'"' | b'}' | b']');
             if may_end && self.depth == 0 && !self.in_string {
-                return Ok(self.value());
+                return Ok(self.value(memory));
             }
         }
         match (ended, self.examined) {
             (false, _) => Ok(Next::More),
             (true, 0) => Ok(Next::End),
-            (true, _) if self.depth == 0 && !self.in_string => Ok(self.value()),
+            (true, _) if self.depth == 0 && !self.in_string => Ok(self.value(memory)),
             (true, _) => Err("unexpected EOF"),
         }
     }
 
-    fn value(&mut self) -> Next {
-        Next::Value(self.received.take(std::mem::take(&mut self.examined)))
+    fn value(&mut self, memory: &CallMemory<'_>) -> Next {
+        Next::Value(self.received.take(memory, std::mem::take(&mut self.examined)))
     }
 }
 
@@ -93,12 +102,13 @@ mod tests {
 
     /// All values of `text`, given in pieces of `size`, and the error after them.
     fn read(text: &str, size: usize) -> (Vec<String>, Option<&'static str>) {
-        let mut reader = Reader::default();
+        let memory = CallMemory::for_member();
+        let mut reader = Reader::new(memory.client(), Purpose::Input);
         let mut pieces = text.as_bytes().chunks(size);
         let mut values = Vec::new();
         let mut ended = false;
         loop {
-            match reader.next(ended) {
+            match reader.next(&memory, ended) {
                 Ok(Next::Value(value)) => {
                     values.push(String::from_utf8(value.to_vec()).expect("text"));
                 }

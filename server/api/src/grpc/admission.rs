@@ -18,7 +18,7 @@ use super::policy::{Permission, Policy, Requires};
 use super::{Api, status};
 
 /// A call whose method and metadata were accepted (ENTRY-1).
-pub(crate) struct Admitted {
+pub struct Admitted {
     pub(super) caller: Caller,
     /// Present if the call is traced.
     pub(super) span: Option<RequestSpan>,

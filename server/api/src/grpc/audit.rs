@@ -7,6 +7,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use prost_reflect::{DynamicMessage, Value};
 use quorate_auth::Caller;
+use quorate_net::memory::CallMemory;
 use quorate_proto::etcdserverpb::{AuthenticateRequest, TxnResponse};
 use quorate_proto::inspect::{BulkWriteRequest, UndoRequest};
 use quorate_proto::method::{AuthMethod, InspectMethod, KvMethod, Method, UnaryMethod};
@@ -72,6 +73,7 @@ impl Api {
     /// Executes a unary call, and logs it with its outcome.
     pub(super) async fn execute_audited(
         &self,
+        memory: &CallMemory<'_>,
         method: UnaryMethod,
         caller: &Caller,
         message: Bytes,
@@ -82,7 +84,7 @@ impl Api {
             let request = AuthenticateRequest::decode(message.clone()).unwrap_or_default();
             let mut entry = AuditEntry::new(self.source, name).with_audit_log(&self.node);
             entry.set_claimed_user(&request.name);
-            let response = self.dispatch(method, caller, message).await;
+            let response = self.dispatch(memory, method, caller, message).await;
             match &response {
                 Ok(_) => entry.discard(),
                 // Authentication is disabled. Clients with a password try to log in anyway.
@@ -101,11 +103,11 @@ impl Api {
         } else {
             // An undo preview changes nothing. Merely dropping the entry would log it.
             entry.discard();
-            return self.dispatch(method, caller, message).await;
+            return self.dispatch(memory, method, caller, message).await;
         };
         let mut entry = self.begin_audit(entry, caller).await;
         describe_request(&mut entry, Method::Unary(method), message.clone());
-        let response = self.dispatch(method, caller, message).await;
+        let response = self.dispatch(memory, method, caller, message).await;
         // kubeadm and others repeat a promotion until the learner is ready.
         if response.as_ref().is_err_and(is_learner_not_ready) {
             entry = entry.only_audit_log(&self.node);

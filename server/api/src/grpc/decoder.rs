@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use quorate_net::memory;
+use quorate_net::memory::{CallMemory, Client};
 use quorate_net::task::run_blocking_with_lock;
 use tokio::sync::Mutex;
 use tonic::Status;
@@ -25,10 +25,10 @@ pub struct Decoder {
 }
 
 impl Decoder {
-    /// The memory for the objects of one step of this task's client, in bytes. It leaves room for
-    /// what the call collects, and for other calls.
-    fn memory_bytes() -> u64 {
-        MAX_BYTES.min(memory::share_bytes() / 2)
+    /// The memory for the objects of one step of a client, in bytes. It leaves room for what
+    /// the call collects, and for other calls.
+    fn memory_bytes(client: &Client) -> u64 {
+        MAX_BYTES.min(client.share_bytes() / 2)
     }
 
     /// Runs any work that decodes objects, in its turn. It gets the number of bytes that it may
@@ -38,12 +38,13 @@ impl Decoder {
     /// If there is no memory in time, or the work panics.
     pub async fn run<T: Send + 'static>(
         &self,
+        memory: &CallMemory<'_>,
         work: impl FnOnce(u64) -> T + Send + 'static,
     ) -> Result<T, Status> {
-        let bytes = Self::memory_bytes();
-        let reservation = memory::reserve_apart(bytes).await.map_err(status::no_memory)?;
+        let bytes = Self::memory_bytes(memory.client());
+        let reservation = memory.reserve_apart(bytes).await.map_err(status::no_memory)?;
         // The thread continues if the call is cancelled.
-        let reservations = (reservation, memory::keep());
+        let reservations = (reservation, memory.keep());
         let work = move || {
             let _reservations = reservations;
             work(bytes)
@@ -68,15 +69,16 @@ mod tests {
     async fn steps_run_one_at_a_time_even_behind_a_call_that_is_not_polled() {
         static RUNNING: AtomicUsize = AtomicUsize::new(0);
         let decoder = Decoder::default();
+        let memory = CallMemory::for_member();
         let step = |_| {
             let others = RUNNING.fetch_add(1, SeqCst);
             std::thread::yield_now();
             RUNNING.fetch_sub(1, SeqCst);
             others
         };
-        let mut paused = Box::pin(decoder.run(step));
+        let mut paused = Box::pin(decoder.run(&memory, step));
         assert!(paused.as_mut().now_or_never().is_none());
-        let results = join_all((0..200).map(|_| decoder.run(step))).await;
+        let results = join_all((0..200).map(|_| decoder.run(&memory, step))).await;
         assert!(results.into_iter().all(|others| others.unwrap() == 0));
     }
 }

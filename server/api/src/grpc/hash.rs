@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use quorate_etcd_files::{HashedVersions, KeysDigest};
-use quorate_net::memory;
+use quorate_net::memory::CallMemory;
 use quorate_store::{ReplicatedState, Revision, Store};
 use tonic::Status;
 
@@ -44,6 +44,7 @@ pub(super) struct KeysHash {
 /// # Errors
 /// Those of a read at that revision.
 pub(super) async fn keys(
+    memory: &CallMemory<'_>,
     reader: &Arc<Reader>,
     recent: &HashCache,
     revision: i64,
@@ -54,7 +55,7 @@ pub(super) async fn keys(
     {
         return Ok(*known);
     }
-    let (_, found) = digest(reader, revision).await?;
+    let (_, found) = digest(memory, reader, revision).await?;
     let mut recent = recent();
     recent.retain(|hash| hash.revision != found.revision);
     recent.push_front(found);
@@ -67,17 +68,21 @@ pub(super) async fn keys(
 ///
 /// # Errors
 /// Those of a read.
-pub(super) async fn state(node: &Node) -> Result<u32, Status> {
-    let (mut digest, _) = digest(node.reader(), 0).await?;
+pub(super) async fn state(node: &Node, memory: &CallMemory<'_>) -> Result<u32, Status> {
+    let (mut digest, _) = digest(memory, node.reader(), 0).await?;
     // The head has everything but keys: leases, members, alarms.
     node.view_cluster(ReplicatedState::head).await.rows(&mut |row| digest.0.update(row));
     Ok(digest.sum())
 }
 
-async fn digest(reader: &Arc<Reader>, revision: i64) -> Result<(KeysDigest, KeysHash), Status> {
+async fn digest(
+    memory: &CallMemory<'_>,
+    reader: &Arc<Reader>,
+    revision: i64,
+) -> Result<(KeysDigest, KeysHash), Status> {
     let version_count = reader.view(Store::version_count).await as u64;
-    memory::reserve(VERSION_BYTES * version_count).await.map_err(status::no_memory)?;
-    let reservations = memory::keep();
+    memory.reserve(VERSION_BYTES * version_count).await.map_err(status::no_memory)?;
+    let reservations = memory.keep();
     let scanned = reader.scan_history(revision, move |scan, revision, compacted| {
         // The thread continues if the call is cancelled.
         let _reservations = &reservations;

@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use bytes::Bytes;
+use quorate_net::memory::CallMemory;
 use quorate_proto::convert;
 use quorate_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, RangeRequest, ResponseHeader, TxnRequest,
@@ -23,6 +24,7 @@ impl Api {
     /// Executes a unary call of the KV service.
     pub(super) async fn kv(
         &self,
+        memory: &CallMemory<'_>,
         method: KvMethod,
         requester: Requester,
         message: Bytes,
@@ -31,11 +33,11 @@ impl Api {
         let bytes = message.len();
         let mut awaits_purge = false;
         let operation = match method {
-            KvMethod::Range => return self.range(requester, decode(message)?).await,
+            KvMethod::Range => return self.range(memory, requester, decode(message)?).await,
             KvMethod::Put => convert::put(decode(message)?).map(Operation::Put),
             KvMethod::DeleteRange => convert::delete(decode(message)?).map(Operation::DeleteRange),
             // Boxed to keep the future of the other calls small.
-            KvMethod::Txn => return Box::pin(self.txn(requester, message)).await,
+            KvMethod::Txn => return Box::pin(self.txn(memory, requester, message)).await,
             KvMethod::Compact => {
                 let CompactionRequest { revision, physical } = decode(message)?;
                 awaits_purge = physical;
@@ -43,7 +45,7 @@ impl Api {
             }
         };
         let operation = operation.map_err(status::refused)?;
-        let (header, reply) = self.propose(&requester, bytes, operation).await?;
+        let (header, reply) = self.propose(memory, &requester, bytes, operation).await?;
         let message = match reply {
             Reply::Put { prev } => framed(&encode::put(header, prev)),
             Reply::Deleted { count, prev } => framed(&encode::deleted(header, count, prev)),
@@ -60,18 +62,24 @@ impl Api {
         Ok(UnaryResponse::Buffered(message))
     }
 
-    async fn txn(&self, requester: Requester, message: Bytes) -> Result<UnaryResponse, Status> {
+    async fn txn(
+        &self,
+        memory: &CallMemory<'_>,
+        requester: Requester,
+        message: Bytes,
+    ) -> Result<UnaryResponse, Status> {
         let bytes = message.len();
         let request: TxnRequest = decode(message)?;
         let serializable = is_serializable(&request);
         let txn = convert::txn(request, limits::commands(self.node.config()));
         let txn = txn.map_err(status::refused)?;
-        let (header, reply) = self.transact(&requester, bytes, serializable, txn).await?;
+        let (header, reply) = self.transact(memory, &requester, bytes, serializable, txn).await?;
         Ok(UnaryResponse::Buffered(framed(&encode::txn(header, reply))))
     }
 
     async fn range(
         &self,
+        memory: &CallMemory<'_>,
         requester: Requester,
         request: RangeRequest,
     ) -> Result<UnaryResponse, Status> {
@@ -86,7 +94,7 @@ impl Api {
         let header = self.header(Revision::ZERO);
         let encoder = rows::Encoder::new(header, &range);
         let reader = self.node.reader();
-        let read = reader.range(&requester, &range, self.range_limits, encoder);
+        let read = reader.range(memory, &requester, &range, self.range_limits, encoder);
         let response = match read.await {
             Ok(RangeOutput::Buffered(message)) => Ok(UnaryResponse::Buffered(message)),
             Ok(RangeOutput::Paged(first, pages)) => Listing::new(header, &first, *pages)
@@ -101,6 +109,7 @@ impl Api {
     /// Executes a txn whose request has `bytes` bytes. A read-only txn does not go through the log.
     pub(super) async fn transact(
         &self,
+        memory: &CallMemory<'_>,
         requester: &Requester,
         bytes: usize,
         serializable: bool,
@@ -108,7 +117,7 @@ impl Api {
     ) -> Result<(ResponseHeader, TxnReply), Status> {
         if !txn.only_reads() {
             let operation = Operation::Txn(Box::new(txn));
-            return match self.propose(requester, bytes, operation).await? {
+            return match self.propose(memory, requester, bytes, operation).await? {
                 (header, Reply::Txn(reply)) => Ok((header, reply)),
                 (_, other) => Err(status::mismatch(&other)),
             };
@@ -117,7 +126,7 @@ impl Api {
             self.linearize().await?;
         }
         let header = self.header(Revision::ZERO);
-        let read = self.node.reader().txn(requester, &txn).await;
+        let read = self.node.reader().txn(memory, requester, &txn).await;
         let read = read.map_err(status::read)?;
         let (revision, reply) = read.map_err(status::unavailable)?;
         self.node.metrics().ranges.add(reply.responses.len() as u64);

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures_util::stream::{self, FuturesUnordered, StreamExt};
 use prost::Message;
 use quorate_member::LeaseRemaining;
-use quorate_net::memory;
+use quorate_net::memory::CallMemory;
 use quorate_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
@@ -19,7 +19,7 @@ use quorate_proto::etcdserverpb::{
 use quorate_proto::method::LeaseMethod;
 use quorate_store::auth::Rights;
 use quorate_store::{
-    AlarmKind, Lease, Operation, Refusal, Reply, Requester, Store, Values, mirror,
+    AlarmKind, Lease, Operation, Refusal, Reply, Requester, Store, ValueError, Values, mirror,
 };
 use quorate_stream::{KeepAliveLimits, KeepAliveStream, RenewalBatch};
 use tonic::Status;
@@ -38,22 +38,28 @@ impl Api {
     /// Executes a unary call of the Lease service.
     pub(super) async fn lease(
         &self,
+        memory: &CallMemory<'_>,
         method: LeaseMethod,
         requester: &Requester,
         message: Bytes,
     ) -> Result<Bytes, Status> {
         Ok(match method {
-            LeaseMethod::LeaseGrant => framed(&self.grant(requester, decode(message)?).await?),
-            LeaseMethod::LeaseRevoke => framed(&self.revoke(requester, decode(message)?).await?),
-            LeaseMethod::LeaseTimeToLive => {
-                framed(&self.time_to_live(requester, decode(message)?).await?)
+            LeaseMethod::LeaseGrant => {
+                framed(&self.grant(memory, requester, decode(message)?).await?)
             }
-            LeaseMethod::LeaseLeases => framed(&self.leases(requester).await?),
+            LeaseMethod::LeaseRevoke => {
+                framed(&self.revoke(memory, requester, decode(message)?).await?)
+            }
+            LeaseMethod::LeaseTimeToLive => {
+                framed(&self.time_to_live(memory, requester, decode(message)?).await?)
+            }
+            LeaseMethod::LeaseLeases => framed(&self.leases(memory, requester).await?),
         })
     }
 
     pub(super) async fn grant(
         &self,
+        memory: &CallMemory<'_>,
         requester: &Requester,
         request: LeaseGrantRequest,
     ) -> Result<LeaseGrantResponse, Status> {
@@ -68,7 +74,7 @@ impl Api {
         let operation = Operation::LeaseGrant { id, ttl_s };
         let checked = operation.check(limits::commands(self.node.config()));
         checked.map_err(status::refused)?;
-        match self.propose(requester, bytes, operation).await? {
+        match self.propose(memory, requester, bytes, operation).await? {
             (header, Reply::LeaseGranted { id, ttl_s: ttl }) => {
                 self.node.metrics().lease_clients.count_grant(requester);
                 self.node.metrics().lease_grants.add(id, requester);
@@ -80,6 +86,7 @@ impl Api {
 
     pub(super) async fn revoke(
         &self,
+        memory: &CallMemory<'_>,
         requester: &Requester,
         request: LeaseRevokeRequest,
     ) -> Result<LeaseRevokeResponse, Status> {
@@ -92,13 +99,14 @@ impl Api {
         let id = request.id;
         let bytes = request.encoded_len();
         let operation = Operation::LeaseRevoke { id };
-        let (header, _) = self.propose(requester, bytes, operation).await?;
+        let (header, _) = self.propose(memory, requester, bytes, operation).await?;
         self.node.metrics().lease_clients.count_revocation(requester);
         Ok(LeaseRevokeResponse { header: Some(header) })
     }
 
     async fn time_to_live(
         &self,
+        memory: &CallMemory<'_>,
         requester: &Requester,
         request: LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse, Status> {
@@ -137,19 +145,20 @@ impl Api {
                 let max_bytes = self.node.reader().cost_limits().response_bytes;
                 let bytes = keys.clone().map(|key| key.len() as u64).sum::<u64>();
                 if bytes > max_bytes {
-                    return Err(status::unavailable(Unavailable::ResponseTooLong(max_bytes)));
+                    return Ok(Err(Unavailable::ResponseTooLong(max_bytes)));
                 }
                 let list_bytes = LIST_ITEM_BYTES * keys.clone().count() as u64;
-                let memory_bytes = list_bytes + 2 * bytes + memory::conversion_bytes(bytes);
-                memory::cover(memory_bytes).map_err(status::no_memory)?;
+                let memory_bytes = list_bytes + 2 * bytes + memory.conversion_bytes(bytes);
+                memory.cover(memory_bytes).map_err(ValueError::NoMemory)?;
                 let keys = keys.map(|key| Bytes::copy_from_slice(key));
-                Ok(is_complete.then(|| (store.revision(), keys.collect())))
+                Ok(Ok(is_complete.then(|| (store.revision(), keys.collect()))))
             };
             let (revision, keys) = loop {
                 if !keys {
                     break (self.revision(), Vec::new());
                 }
-                if let Some(attached) = self.node.reader().read(attached).await? {
+                let read = self.node.reader().read(memory, attached).await.map_err(status::read)?;
+                if let Some(attached) = read.map_err(status::unavailable)? {
                     break attached;
                 }
                 self.linearize().await?;
@@ -162,12 +171,16 @@ impl Api {
         Ok(response)
     }
 
-    async fn leases(&self, requester: &Requester) -> Result<LeaseLeasesResponse, Status> {
+    async fn leases(
+        &self,
+        memory: &CallMemory<'_>,
+        requester: &Requester,
+    ) -> Result<LeaseLeasesResponse, Status> {
         self.refuse_in_mirror().await?;
         // Sorting takes the member's lock, so only a user may cause it.
         self.permit(requester, |_, _| true).await?;
         let count = self.view(|store| store.leases().len()).await;
-        memory::reserve(LIST_ITEM_BYTES * count as u64).await.map_err(status::no_memory)?;
+        memory.reserve(LIST_ITEM_BYTES * count as u64).await.map_err(status::no_memory)?;
         let leases = self.node.leases().leases_by_end();
         let permitted = self.permit_leases(requester, &leases, Rights::may_read_lease);
         permitted.await.map_err(|(_, status)| status)?;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_net::memory::CallMemory;
 use quorate_proto::convert;
 use quorate_proto::etcdserverpb::{
     AlarmRequest, AlarmResponse, DefragmentResponse, DowngradeInfo, DowngradeRequest,
@@ -35,6 +36,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(250);
 /// The handlers of the Maintenance service.
 pub(super) struct MaintenanceApi<'a> {
     pub(super) api: &'a Api,
+    pub(super) memory: &'a CallMemory<'a>,
 }
 
 impl MaintenanceApi<'_> {
@@ -51,12 +53,13 @@ impl MaintenanceApi<'_> {
             MaintenanceMethod::Status => framed(&self.status().await),
             MaintenanceMethod::Defragment => framed(&self.defragment().await),
             MaintenanceMethod::Hash => {
-                let hash = hash::state(&api.node).await?;
+                let hash = hash::state(&api.node, self.memory).await?;
                 framed(&HashResponse { header: api.latest_header(), hash })
             }
             MaintenanceMethod::HashKV => {
                 let HashKvRequest { revision } = decode(message)?;
-                let found = hash::keys(api.node.reader(), &api.resources.hashes, revision).await?;
+                let hashes = &api.resources.hashes;
+                let found = hash::keys(self.memory, api.node.reader(), hashes, revision).await?;
                 // Clients before etcd 3.6 learn only from the header which revision was hashed.
                 let header = match revision {
                     0 => Some(api.header(found.revision)),
@@ -151,7 +154,7 @@ impl MaintenanceApi<'_> {
                     raise: action == AlarmAction::Activate,
                     by: AlarmBy::Client,
                 };
-                match self.api.propose(requester, 0, operation).await? {
+                match self.api.propose(self.memory, requester, 0, operation).await? {
                     (_, Reply::Alarm(affected)) => affected.iter().map(convert::alarm).collect(),
                     (_, other) => return Err(status::mismatch(&other)),
                 }
@@ -170,7 +173,7 @@ impl MaintenanceApi<'_> {
     pub(super) async fn snapshot(&self, caller: &Caller) -> Result<Responses, Status> {
         let entry = AuditEntry::new(self.api.source, "Snapshot").with_audit_log(&self.api.node);
         let entry = self.api.begin_audit(entry, caller).await;
-        Ok(messages::framed(snapshot::stream(self.api, entry).await?))
+        Ok(messages::framed(snapshot::stream(self.api, self.memory, entry).await?))
     }
 
     async fn move_leader(&self, target: u64) -> Result<(), Status> {

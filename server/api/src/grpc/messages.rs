@@ -22,7 +22,7 @@ use super::descriptors::input;
 use super::unary::{self, PREFIX_BYTES};
 use super::{status, wire};
 use quorate_net::body::{BodyError, InputBuffer, MAX_ANONYMOUS_BYTES, PAUSE_TIMEOUT};
-use quorate_net::memory::{Purpose, Reservation};
+use quorate_net::memory::{CallMemory, Purpose};
 use quorate_node::metrics::{Call, Metrics};
 use quorate_proto::method::{Method, StreamMethod};
 
@@ -100,6 +100,7 @@ pub(crate) fn input_purpose(method: Method) -> Purpose {
 
 /// The requests of a streaming call.
 pub(super) struct Messages<Q> {
+    memory: CallMemory<'static>,
     body: Body,
     /// At most one message and one HTTP/2 frame.
     received: InputBuffer,
@@ -115,14 +116,16 @@ pub(super) struct Messages<Q> {
 
 impl<Q: Message + Default> Messages<Q> {
     pub(super) fn new(
+        memory: &CallMemory<'_>,
         body: Body,
         limit: usize,
         call: &Call<Arc<Metrics>>,
         admit_long: AdmitLong,
     ) -> Self {
         Self {
+            memory: memory.share(),
             body,
-            received: InputBuffer::new(input_purpose(call.method)),
+            received: InputBuffer::new(memory.client(), input_purpose(call.method)),
             limit,
             pause: None,
             admit_long,
@@ -200,14 +203,15 @@ impl<Q: Message + Default> Messages<Q> {
         if self.received.len() < framed_len {
             return Ok(None);
         }
-        let message = self.received.take(framed_len).slice(PREFIX_BYTES..);
+        let message = self.received.take(&self.memory, framed_len).slice(PREFIX_BYTES..);
         self.metrics.received(self.method, len);
-        // The stream keeps only a part of the decoded request, and counts that itself.
-        let mut elements = Reservation::new(Purpose::Input);
-        if is_long {
-            let bytes = wire::element_bytes(input(self.method), &message, 0);
-            elements.try_resize(bytes).map_err(status::no_memory)?;
+        if !is_long {
+            return unary::decode(message).map(Some);
         }
+        // The stream keeps only a part of the decoded request, and counts that itself.
+        let mut elements = self.memory.client().reservation(Purpose::Input);
+        let bytes = wire::element_bytes(input(self.method), &message, 0);
+        elements.try_resize(bytes).map_err(status::no_memory)?;
         unary::decode(message).map(Some)
     }
 }
@@ -230,7 +234,7 @@ mod tests {
     fn messages(body: Body) -> Messages<WatchRequest> {
         let method = Method::find("/etcdserverpb.Watch/Watch").expect("a method");
         let call = Call::begin(Arc::default(), method, None);
-        Messages::new(body, 100, &call, Box::new(|_| Ok(())))
+        Messages::new(&CallMemory::for_member(), body, 100, &call, Box::new(|_| Ok(())))
     }
 
     /// Reads all messages up to the first error.

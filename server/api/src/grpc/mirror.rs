@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_net::memory::CallMemory;
 use quorate_proto::convert::mirror as convert;
 use quorate_proto::method::MirrorMethod;
 use quorate_proto::mirrorpb::StatusRequest;
@@ -21,6 +22,7 @@ const ORDER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The handlers of the Mirror service.
 pub(super) struct MirrorApi<'a> {
     pub(super) api: &'a Api,
+    pub(super) memory: &'a CallMemory<'a>,
 }
 
 impl MirrorApi<'_> {
@@ -54,7 +56,7 @@ impl MirrorApi<'_> {
             self.await_turn(batch).await;
         }
         // A size of 0 bypasses `--max-request-bytes`: the policy sets this service's limit.
-        self.api.propose(&requester, 0, Operation::Mirror(change)).await?;
+        self.api.propose(self.memory, &requester, 0, Operation::Mirror(change)).await?;
         Ok(self.api.view(|store| self.mirror_status(store, false)).await)
     }
 

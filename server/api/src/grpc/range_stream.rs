@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 use futures_util::stream;
+use quorate_net::memory::CallMemory;
 use quorate_proto::convert;
 use quorate_proto::etcdserverpb::{RangeRequest, range_request::SortOrder};
 use quorate_store::Revision;
@@ -29,6 +30,7 @@ impl Api {
     /// Errors found before the first message.
     pub(super) async fn range_stream(
         &self,
+        memory: &CallMemory<'_>,
         caller: &Caller,
         request: RangeRequest,
     ) -> Result<Responses, Status> {
@@ -43,7 +45,7 @@ impl Api {
         }
         let header = self.header(Revision::ZERO);
         let encoder = Encoder::new(header, &range);
-        let pages = self.node.reader().pages(&requester, &range, encoder).await;
+        let pages = self.node.reader().pages(memory, &requester, &range, encoder).await;
         let pages = pages.map_err(status::read)?;
         let frame = Frame::of(header, pages.summary());
         let messages = stream::try_unfold(Some((pages, FIRST_KEYS)), move |state| async move {

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream;
-use quorate_net::memory::{ALLOWANCE_BYTES, Purpose, Reservation, keep, make_resident, scoped};
+use quorate_net::memory::{ALLOWANCE_BYTES, CallMemory, Client, Purpose, Reservation};
 use quorate_net::spawn_for_client;
 use quorate_proto::convert;
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, ResponseHeader};
@@ -84,6 +84,7 @@ impl RecipeApi {
     /// Executes a call of the Lock service.
     pub(super) async fn lock(
         self,
+        memory: &CallMemory<'_>,
         method: LockMethod,
         caller: &Caller,
         message: Bytes,
@@ -92,7 +93,7 @@ impl RecipeApi {
             LockMethod::Lock => {
                 let LockRequest { name, lease } = decode(message)?;
                 let contender = |lease| Contender::lock(&name, lease);
-                let (_, grant) = self.acquire(caller, lease, contender).await?;
+                let (_, grant) = self.acquire(memory, caller, lease, contender).await?;
                 let (header, grant) =
                     grant.ok_or_else(|| Status::unknown("mutex: session is expired"))?;
                 framed(&LockResponse {
@@ -103,7 +104,8 @@ impl RecipeApi {
             }
             LockMethod::Unlock => {
                 let UnlockRequest { key } = decode(message)?;
-                let (header, _) = self.run_step(caller, &Txn::always(Op::Delete(key))).await?;
+                let (header, _) =
+                    self.run_step(memory, caller, &Txn::always(Op::Delete(key))).await?;
                 framed(&UnlockResponse { header: Some(header) })
             }
         })
@@ -112,6 +114,7 @@ impl RecipeApi {
     /// Executes a unary call of the Election service.
     pub(super) async fn election(
         self,
+        memory: &CallMemory<'_>,
         method: ElectionMethod,
         caller: &Caller,
         message: Bytes,
@@ -120,7 +123,7 @@ impl RecipeApi {
             ElectionMethod::Campaign => {
                 let CampaignRequest { name, lease, value } = decode(message)?;
                 let contender = |lease| Contender::campaign(&name, lease, value);
-                let (lease, grant) = self.acquire(caller, lease, contender).await?;
+                let (lease, grant) = self.acquire(memory, caller, lease, contender).await?;
                 let (header, grant) = grant.ok_or_else(not_leader)?;
                 let leader = LeaderKey { name, key: grant.key, rev: grant.revision, lease };
                 framed(&CampaignResponse { header: Some(header), leader: Some(leader) })
@@ -128,9 +131,9 @@ impl RecipeApi {
             ElectionMethod::Proclaim => {
                 let ProclaimRequest { leader, value } = decode(message)?;
                 let (grant, lease) = claimed_leadership(leader)?;
-                let lease = self.lease_or_new(caller, lease).await?;
+                let lease = self.lease_or_new(memory, caller, lease).await?;
                 let (header, response) =
-                    self.run_step(caller, &grant.proclaim(value, lease)).await?;
+                    self.run_step(memory, caller, &grant.proclaim(value, lease)).await?;
                 if !response.succeeded {
                     return Err(not_leader());
                 }
@@ -141,12 +144,12 @@ impl RecipeApi {
                 let (grant, _) = claimed_leadership(leader)?;
                 // The comparison's result is ignored: resigning succeeds even if leadership is
                 // already lost.
-                let (header, _) = self.run_step(caller, &grant.release()).await?;
+                let (header, _) = self.run_step(memory, caller, &grant.release()).await?;
                 framed(&ResignResponse { header: Some(header) })
             }
             ElectionMethod::Leader => {
                 let LeaderRequest { name } = decode(message)?;
-                let (header, response) = self.run_step(caller, &leader(&name)).await?;
+                let (header, response) = self.run_step(memory, caller, &leader(&name)).await?;
                 match LeaderStatus::new(&name, &response) {
                     LeaderStatus::Leader { row, .. } => framed(&leader_response(header, row)),
                     LeaderStatus::NoLeader { .. } => {
@@ -160,18 +163,21 @@ impl RecipeApi {
     /// Sends the current leader of an election, and then each new leader or value.
     pub(super) async fn observe(
         self,
+        memory: &CallMemory<'_>,
         caller: &Caller,
         request: LeaderRequest,
     ) -> Result<Responses, Status> {
         let caller = self.identified(caller).await?;
-        make_resident().map_err(status::no_memory)?;
+        memory.make_resident().map_err(status::no_memory)?;
         // The call gives up its own reservations with its first response.
-        let reservation = reserve_for_watching(&request.name)?;
-        let start = (self, caller, Reservation::attach(reservation, request.name), None);
-        let leaders = stream::try_unfold(start, |(recipes, caller, name, seen)| async move {
-            let (response, seen) = recipes.next_leader(&caller, &name, seen).await?;
-            Ok(Some((response, (recipes, caller, name, Some(seen)))))
-        });
+        let reservation = reserve_for_watching(memory.client(), &request.name)?;
+        let name = Reservation::attach(reservation, request.name);
+        let start = (self, memory.share(), caller, name, None);
+        let leaders =
+            stream::try_unfold(start, |(recipes, memory, caller, name, seen)| async move {
+                let (response, seen) = recipes.next_leader(&memory, &caller, &name, seen).await?;
+                Ok(Some((response, (recipes, memory, caller, name, Some(seen)))))
+            });
         Ok(messages::framed(leaders))
     }
 
@@ -184,6 +190,7 @@ impl RecipeApi {
     /// Executes a step of a recipe for a caller.
     async fn run_step(
         &self,
+        memory: &CallMemory<'_>,
         caller: &Caller,
         txn: &Txn,
     ) -> Result<(ResponseHeader, TxnResponse), Status> {
@@ -195,18 +202,24 @@ impl RecipeApi {
         let done = async {
             let requester = self.api.requester(caller).await?;
             let command = txn.command().map_err(status::refused)?;
-            self.api.transact(&requester, written.sum(), false, command).await
+            self.api.transact(memory, &requester, written.sum(), false, command).await
         };
         let (header, reply) = done.await.map_err(without_code)?;
         Ok((header, TxnResponse::new(header.revision, reply)))
     }
 
-    async fn lease_or_new(&self, caller: &Caller, lease: i64) -> Result<i64, Status> {
+    async fn lease_or_new(
+        &self,
+        memory: &CallMemory<'_>,
+        caller: &Caller,
+        lease: i64,
+    ) -> Result<i64, Status> {
         if lease != 0 {
             return Ok(lease);
         }
         let requester = self.api.requester(caller).await.map_err(without_code)?;
-        let granted = self.api.grant(&requester, LeaseGrantRequest { ttl: LEASE_S, id: 0 }).await;
+        let granted =
+            self.api.grant(memory, &requester, LeaseGrantRequest { ttl: LEASE_S, id: 0 }).await;
         Ok(granted.map_err(without_code)?.id)
     }
 
@@ -214,19 +227,21 @@ impl RecipeApi {
     /// `lease` is zero. Only this call knows and renews a new lease.
     async fn acquire(
         &self,
+        memory: &CallMemory<'_>,
         caller: &Caller,
         lease: i64,
         contender: impl FnOnce(i64) -> Contender,
     ) -> Result<(i64, Option<(ResponseHeader, LockGrant)>), Status> {
-        make_resident().map_err(status::no_memory)?;
+        memory.make_resident().map_err(status::no_memory)?;
         let is_new = lease == 0;
         let caller = self.identified(caller).await?;
-        let lease = self.lease_or_new(&caller, lease).await?;
+        let lease = self.lease_or_new(memory, &caller, lease).await?;
         let new_lease = is_new.then_some(lease);
         let mut contender = contender(lease);
         let (mut sender, receiver) = oneshot::channel();
         let recipes = self.clone();
-        let reservations = keep();
+        let reservations = memory.keep();
+        let client = memory.client().clone();
         // A disconnect drops this future. The task survives that, and can remove the key.
         spawn_for_client(async move {
             let renewing = async {
@@ -238,7 +253,7 @@ impl RecipeApi {
                 }
             };
             let outcome = tokio::select! {
-                outcome = recipes.contend(&caller, &mut contender, &mut sender) => outcome,
+                outcome = recipes.contend(&client, &caller, &mut contender, &mut sender) => outcome,
                 never = renewing => match never {},
             };
             let is_granted = matches!(outcome, Ok(Some(_)));
@@ -247,7 +262,7 @@ impl RecipeApi {
             // client's lease, the lock stays held until that lease ends.
             let is_abandoned = !is_granted || is_new && !is_delivered;
             if is_abandoned {
-                recipes.clean_up(caller, &contender, new_lease).await;
+                recipes.clean_up(&CallMemory::new(&client), caller, &contender, new_lease).await;
             }
             drop((contender, reservations));
         });
@@ -256,7 +271,13 @@ impl RecipeApi {
     }
 
     /// Removes the key of a call that has failed, or its `new_lease` with that key.
-    async fn clean_up(&self, mut caller: Caller, contender: &Contender, new_lease: Option<i64>) {
+    async fn clean_up(
+        &self,
+        memory: &CallMemory<'_>,
+        mut caller: Caller,
+        contender: &Contender,
+        new_lease: Option<i64>,
+    ) {
         // The user had the rights when the key was created, and the key would block the queue.
         if contender.has_entered() && self.permit_contender(&caller, contender).await.is_err() {
             caller = Caller::member();
@@ -264,11 +285,11 @@ impl RecipeApi {
         if let Some(id) = new_lease {
             // Only this call knows the lease. If revoking it fails, it expires.
             if let Ok(requester) = self.api.requester(&caller).await {
-                let _ = self.api.revoke(&requester, LeaseRevokeRequest { id }).await;
+                let _ = self.api.revoke(memory, &requester, LeaseRevokeRequest { id }).await;
             }
         } else if let Some(txn) = contender.withdraw() {
             // If leaving the queue fails, the key is deleted when its lease expires.
-            let _ = scoped(self.run_step(&caller, &txn)).await;
+            let _ = self.run_step(memory, &caller, &txn).await;
         }
     }
 
@@ -283,13 +304,14 @@ impl RecipeApi {
     /// Contends until the outcome is known, or the client has disconnected.
     async fn contend(
         &self,
+        client: &Client,
         caller: &Caller,
         contender: &mut Contender,
-        client: &mut oneshot::Sender<Outcome>,
+        sender: &mut oneshot::Sender<Outcome>,
     ) -> Outcome {
         // Not cancelled: otherwise it would be unknown whether there is a key to delete.
         let enter = contender.enter();
-        let mut step = scoped(self.advance(caller, contender, &enter)).await?;
+        let mut step = self.advance(client, caller, contender, &enter).await?;
         let decided = async {
             loop {
                 let Step { header, next, _reservation } = step;
@@ -311,14 +333,14 @@ impl RecipeApi {
                     Next::Acquired(grant) => return Ok(Some((header, grant))),
                     Next::Lost => return Ok(None),
                 };
-                step = scoped(self.advance(caller, contender, &txn)).await?;
+                step = self.advance(client, caller, contender, &txn).await?;
             }
         };
         tokio::select! {
             // Handle a response first: without it, the contender cannot leave the queue.
             biased;
             outcome = decided => outcome,
-            () = client.closed() => Ok(None),
+            () = sender.closed() => Ok(None),
             // On a stalled member, the key would win the lock without its client learning that.
             status = self.api.interrupt(false, true) => Err(without_code(status)),
         }
@@ -328,14 +350,16 @@ impl RecipeApi {
     /// must not keep while it waits.
     async fn advance(
         &self,
+        client: &Client,
         caller: &Caller,
         contender: &mut Contender,
         txn: &Txn,
     ) -> Result<Step, Status> {
-        let (header, response) = self.run_step(caller, txn).await?;
+        let memory = CallMemory::new(client);
+        let (header, response) = self.run_step(&memory, caller, txn).await?;
         let next = contender.next(&response);
         let watched = if let Next::Wait { key, .. } = &next { &key[..] } else { &[] };
-        Ok(Step { header, _reservation: reserve_for_watching(watched)?, next })
+        Ok(Step { header, _reservation: reserve_for_watching(client, watched)?, next })
     }
 
     /// Waits until the caller may no longer contend. The call must not wait for its turn to find
@@ -355,6 +379,7 @@ impl RecipeApi {
     /// current leader. Also returns the value of `seen` for the next call.
     async fn next_leader(
         &self,
+        memory: &CallMemory<'_>,
         caller: &Caller,
         name: &[u8],
         seen: Option<ObservedLeader>,
@@ -363,13 +388,13 @@ impl RecipeApi {
         // skipped. If the key is deleted or the revision compacted, look up the leader again.
         if let Some(ObservedLeader { key, from }) = seen
             && let Some(at) = self.changed(&point(&key), from).await
-            && let Some(row) = self.row(caller, &key, at).await?
+            && let Some(row) = self.row(memory, caller, &key, at).await?
         {
             let seen = ObservedLeader { key, from: at.next().to_wire() };
             return Ok((leader_response(self.api.header(at), row), seen));
         }
         loop {
-            let (header, response) = self.run_step(caller, &leader(name)).await?;
+            let (header, response) = self.run_step(memory, caller, &leader(name)).await?;
             match LeaderStatus::new(name, &response) {
                 LeaderStatus::Leader { row, from } => {
                     let key = row.key.clone();
@@ -383,10 +408,16 @@ impl RecipeApi {
     }
 
     /// Returns a key at a revision; `None` also if that revision was compacted.
-    async fn row(&self, caller: &Caller, key: &Bytes, at: Revision) -> Result<Option<Row>, Status> {
+    async fn row(
+        &self,
+        memory: &CallMemory<'_>,
+        caller: &Caller,
+        key: &Bytes,
+        at: Revision,
+    ) -> Result<Option<Row>, Status> {
         let requester = self.api.requester(caller).await.map_err(without_code)?;
         let range = Range { revision: at.to_wire(), ..Range::all(point(key)) };
-        let read = self.api.node.reader().read(|store, values| {
+        let read = self.api.node.reader().read(memory, |store, values| {
             store.permit_read(&requester, &range.range)?;
             store.range_reply(&range, values)
         });
@@ -443,8 +474,8 @@ impl RecipeApi {
 }
 
 /// Reserves the memory for the copies of a long key in a watcher and in a transaction.
-fn reserve_for_watching(key: &[u8]) -> Result<Reservation, Status> {
-    let mut reservation = Reservation::new(Purpose::Resident);
+fn reserve_for_watching(client: &Client, key: &[u8]) -> Result<Reservation, Status> {
+    let mut reservation = client.reservation(Purpose::Resident);
     let bytes = WATCHED_COPIES * key.len() as u64;
     if bytes > ALLOWANCE_BYTES {
         reservation.try_resize(bytes).map_err(status::no_memory)?;

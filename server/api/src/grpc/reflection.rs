@@ -13,6 +13,7 @@ use futures_util::{TryStreamExt as _, stream};
 use http::{HeaderValue, Request, Response};
 use prost::Message;
 use prost_reflect::FileDescriptor;
+use quorate_net::memory::CallMemory;
 use quorate_node::metrics::{Call, Metrics};
 use quorate_proto::method::{HealthMethod, Method, UnaryMethod};
 use tonic::{Code, Status};
@@ -69,14 +70,18 @@ struct ErrorResponse {
 
 impl Api {
     /// Serves a call to one of [`PATHS`].
-    pub(super) fn reflect(&self, request: Request<Body>) -> Result<Response<Body>, Status> {
+    pub(super) fn reflect(
+        &self,
+        memory: &CallMemory<'_>,
+        request: Request<Body>,
+    ) -> Result<Response<Body>, Status> {
         let header = |name: &str| request.headers().get(name).map(HeaderValue::as_bytes);
         let admitted = self.admit(HEALTH_CHECK, header, request.extensions().get())?;
         let call = Call::begin(UNREPORTED.clone(), HEALTH_CHECK, admitted.span);
         let body = request.into_body();
         // No request is long enough to need a login.
         let admit_long = Box::new(|_: &mut std::task::Context<'_>| Ok(()));
-        let mut requests = Messages::new(body, MAX_REQUEST_BYTES, &call, admit_long);
+        let mut requests = Messages::new(memory, body, MAX_REQUEST_BYTES, &call, admit_long);
         let requests = stream::poll_fn(move |context| requests.poll_next(context));
         let responses = messages::framed(requests.map_ok(response));
         // Not `Continuous`: a response has tens of KiB, so it must wait for room.

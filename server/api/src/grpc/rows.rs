@@ -11,7 +11,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
-use quorate_net::memory;
+use quorate_net::memory::CallMemory;
 use quorate_node::{RangeEncoder, RangeSummary};
 use quorate_proto::etcdserverpb::ResponseHeader;
 use quorate_store::command::Range;
@@ -91,6 +91,7 @@ impl RangeEncoder for Encoder {
     /// The result has gRPC's prefix, which does not count towards `max_bytes`.
     fn response(
         self,
+        memory: &CallMemory<'_>,
         latest: Revision,
         found: &RangeRows<'_>,
         max_bytes: usize,
@@ -107,8 +108,8 @@ impl RangeEncoder for Encoder {
         // An upper bound, so that the buffer never has to grow.
         let others = (found.rows.len() + 1) * MAX_FIELD_BYTES;
         let capacity = unary::PREFIX_BYTES + data + others;
-        let bytes = capacity as u64 + memory::conversion_bytes(capacity as u64);
-        memory::cover(bytes).map_err(|_| ValueError::NoMemory)?;
+        let bytes = capacity as u64 + memory.conversion_bytes(capacity as u64);
+        memory.cover(bytes)?;
         let mut to = BytesMut::with_capacity(capacity);
         // A placeholder, overwritten once the length is known. That saves measuring each row.
         unary::put_prefix(&mut to, 0);
@@ -347,7 +348,9 @@ mod tests {
             let rows = keys.iter().zip(&versions).map(|(key, version)| Row { key, version });
             let found = RangeRows { rows: rows.collect(), more, count };
             let encoder = Encoder { header, keys_only };
-            let bounded = |bytes| encoder.response(Revision::new(9), &found, bytes, &log);
+            let bounded = |bytes| {
+                encoder.response(&CallMemory::for_member(), Revision::new(9), &found, bytes, &log)
+            };
             let written = bounded(usize::MAX);
             let written = written.expect("readable").expect("short");
             let message = written.len() - unary::PREFIX_BYTES;
@@ -384,7 +387,13 @@ mod tests {
         let header = ResponseHeader::default();
         let found = RangeRows { rows: Vec::new(), more: false, count: 0 };
         let encoder = Encoder { header, keys_only: false };
-        let written = encoder.response(Revision::ZERO, &found, 100, &Log(Vec::new()));
+        let written = encoder.response(
+            &CallMemory::for_member(),
+            Revision::ZERO,
+            &found,
+            100,
+            &Log(Vec::new()),
+        );
         let written = written.expect("readable");
         let expected = RangeResponse { header: Some(header), ..RangeResponse::default() };
         assert_eq!(written, Some(unary::framed(&expected)));

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use futures_util::{FutureExt as _, TryFutureExt as _};
 use http::{HeaderValue, Request, Response};
 use quorate_net::body::MAX_ANONYMOUS_BYTES;
-use quorate_net::memory::{self, ALLOWANCE_BYTES};
+use quorate_net::memory::{ALLOWANCE_BYTES, CallMemory};
 use quorate_net::{CallResponse, Continuous};
 use tonic::{Code, Status};
 
@@ -62,7 +62,7 @@ impl Api {
             source: Source::Grpc,
             progress_interval,
             range_limits: Default::default(),
-            inspect: |_, _, _, _| {
+            inspect: |_, _, _, _, _| {
                 Box::pin(async { Err(Status::unimplemented("this server has no Inspect service")) })
             },
         }
@@ -89,18 +89,23 @@ impl Api {
     }
 
     /// Serves a gRPC request.
-    pub async fn respond(&self, request: Request<Body>) -> Response<Body> {
+    pub async fn respond(&self, memory: &CallMemory<'_>, request: Request<Body>) -> Response<Body> {
         match Method::find(request.uri().path()) {
-            Some(method) => self.serve(method, request).await,
+            Some(method) => self.serve(memory, method, request).await,
             None if reflection::PATHS.contains(&request.uri().path()) => {
-                self.reflect(request).unwrap_or_else(Status::into_http)
+                self.reflect(memory, request).unwrap_or_else(Status::into_http)
             }
             None => status::unknown_path(request.uri().path()).into_http(),
         }
     }
 
     /// Serves a call of `method`. Ignores the request's path.
-    pub(crate) async fn serve(&self, method: Method, request: Request<Body>) -> Response<Body> {
+    pub(crate) async fn serve(
+        &self,
+        memory: &CallMemory<'_>,
+        method: Method,
+        request: Request<Body>,
+    ) -> Response<Body> {
         let header = |name: &str| request.headers().get(name).map(HeaderValue::as_bytes);
         let admitted = match self.admit(method, header, request.extensions().get()) {
             Ok(admitted) => admitted,
@@ -112,10 +117,12 @@ impl Api {
         }
         match method {
             // Boxed to keep the future of the frequent calls small.
-            Method::Stream(method) => Box::pin(self.stream(method, admitted, request)).await,
+            Method::Stream(method) => {
+                Box::pin(self.stream(memory, method, admitted, request)).await
+            }
             Method::Unary(method) => {
                 let payload = Payload::Arriving(request.into_body());
-                match self.unary(method, admitted, payload).await {
+                match self.unary(memory, method, admitted, payload).await {
                     CallResponse::Message(message) => unary::respond(message),
                     CallResponse::Http(response) => response,
                 }
@@ -126,6 +133,7 @@ impl Api {
     /// Serves a unary call.
     pub(crate) async fn unary(
         &self,
+        memory: &CallMemory<'_>,
         method: UnaryMethod,
         admitted: Admitted,
         payload: Payload,
@@ -133,20 +141,23 @@ impl Api {
         let metrics = self.node.metrics();
         let caller = &admitted.caller;
         let call = Call::begin(&**metrics, Method::Unary(method), admitted.span);
-        let result = match self.receive(call.method, caller, payload).await {
+        let result = match self.receive(memory, call.method, caller, payload).await {
             Ok(message) => {
                 metrics.received_bytes.add(message.len() as u64);
                 // Boxed to keep the future of the frequent calls small.
                 match (&call.span, admitted.needs_leader) {
-                    (None, false) => self.execute(method, caller, message).await,
+                    (None, false) => self.execute(memory, method, caller, message).await,
                     (Some(span), false) => {
-                        Box::pin(span.run(self.execute(method, caller, message))).await
+                        Box::pin(span.run(self.execute(memory, method, caller, message))).await
                     }
                     (None, true) => {
-                        Box::pin(execute_with_leader(self, method, caller, message)).await
+                        Box::pin(execute_with_leader(self, memory, method, caller, message)).await
                     }
                     (Some(span), true) => {
-                        Box::pin(span.run(execute_with_leader(self, method, caller, message))).await
+                        Box::pin(
+                            span.run(execute_with_leader(self, memory, method, caller, message)),
+                        )
+                        .await
                     }
                 }
             }
@@ -174,6 +185,7 @@ impl Api {
     /// Returns the message of a call that has one, without its prefix.
     async fn receive(
         &self,
+        memory: &CallMemory<'_>,
         method: Method,
         caller: &Caller,
         payload: Payload,
@@ -185,13 +197,13 @@ impl Api {
                 // Passed as a callback, so that short messages do not pay for an extra permission
                 // check.
                 let admit_long = move || self.admit_long(method, caller).boxed();
-                unary::receive(body, limit, admit_long).await?
+                unary::receive(memory, body, limit, admit_long).await?
             }
         };
         let message = unary::message(received, limit)?;
         if message.len() > SHORT_REQUEST_BYTES {
             // Boxed to keep the future of the frequent calls small.
-            Box::pin(self.reserve_for_decoding(method, caller, &message)).await?;
+            Box::pin(self.reserve_for_decoding(memory, method, caller, &message)).await?;
         }
         Ok(message)
     }
@@ -199,6 +211,7 @@ impl Api {
     /// Waits for the memory of the decoded request, and of the command that it may become.
     async fn reserve_for_decoding(
         &self,
+        memory: &CallMemory<'_>,
         method: Method,
         caller: &Caller,
         message: &[u8],
@@ -219,7 +232,7 @@ impl Api {
         if bytes > ALLOWANCE_BYTES && message.len() <= MAX_ANONYMOUS_BYTES {
             self.admit_long(method, caller).await?;
         }
-        memory::reserve(bytes).await.map_err(status::no_memory)
+        memory.reserve(bytes).await.map_err(status::no_memory)
     }
 
     /// Counts a call, and logs it if it was slow.
@@ -233,20 +246,22 @@ impl Api {
 
     async fn execute(
         &self,
+        memory: &CallMemory<'_>,
         method: UnaryMethod,
         caller: &Caller,
         message: Bytes,
     ) -> Result<UnaryResponse, Status> {
         if self.is_audited(Method::Unary(method)) {
             // Boxed to keep the future of the frequent calls small.
-            return Box::pin(self.execute_audited(method, caller, message)).await;
+            return Box::pin(self.execute_audited(memory, method, caller, message)).await;
         }
-        self.dispatch(method, caller, message).await
+        self.dispatch(memory, method, caller, message).await
     }
 
     /// Checks the permission of a unary call, and passes it to the module of its service.
     pub(super) async fn dispatch(
         &self,
+        memory: &CallMemory<'_>,
         method: UnaryMethod,
         caller: &Caller,
         message: Bytes,
@@ -261,25 +276,29 @@ impl Api {
         };
         // All but KV are boxed, to keep the future of the frequent calls small.
         let response = match method {
-            UnaryMethod::Kv(method) => return self.kv(method, requester, message).await,
-            UnaryMethod::Lease(method) => self.lease(method, &requester, message).boxed(),
+            UnaryMethod::Kv(method) => return self.kv(memory, method, requester, message).await,
+            UnaryMethod::Lease(method) => self.lease(memory, method, &requester, message).boxed(),
             UnaryMethod::Cluster(method) => {
                 ClusterApi { api: self }.cluster(method, &requester, message).boxed()
             }
-            UnaryMethod::Maintenance(method) => {
-                MaintenanceApi { api: self }.maintenance(method, &requester, message).boxed()
+            UnaryMethod::Maintenance(method) => MaintenanceApi { api: self, memory }
+                .maintenance(method, &requester, message)
+                .boxed(),
+            UnaryMethod::Inspect(method) => {
+                (self.inspect)(self, memory, method, &requester, message)
             }
-            UnaryMethod::Inspect(method) => (self.inspect)(self, method, &requester, message),
             // These wait before they read or write, and then identify the caller again.
             UnaryMethod::Auth(method) => {
-                AuthApi { api: self }.auth(method, caller, message).boxed()
+                AuthApi { api: self, memory }.auth(method, caller, message).boxed()
             }
             UnaryMethod::Mirror(method) => {
-                MirrorApi { api: self }.mirror(method, caller, message).boxed()
+                MirrorApi { api: self, memory }.mirror(method, caller, message).boxed()
             }
-            UnaryMethod::Lock(method) => RecipeApi::new(self).lock(method, caller, message).boxed(),
+            UnaryMethod::Lock(method) => {
+                RecipeApi::new(self).lock(memory, method, caller, message).boxed()
+            }
             UnaryMethod::Election(method) => {
-                RecipeApi::new(self).election(method, caller, message).boxed()
+                RecipeApi::new(self).election(memory, method, caller, message).boxed()
             }
             UnaryMethod::Health(method) => {
                 return self.health(method, message).map(UnaryResponse::Buffered);
@@ -291,6 +310,7 @@ impl Api {
     /// Serves a streaming call.
     async fn stream(
         &self,
+        memory: &CallMemory<'_>,
         method: StreamMethod,
         admitted: Admitted,
         request: Request<Body>,
@@ -306,31 +326,31 @@ impl Api {
         // request, which `request` receives first.
         let responses = match method {
             StreamMethod::Watch => {
-                let requests = self.messages(&caller, body, &call);
-                return self.watch(call, caller, requests, interrupt).await;
+                let requests = self.messages(memory, &caller, body, &call);
+                return self.watch(memory, call, caller, requests, interrupt).await;
             }
             StreamMethod::LeaseKeepAlive => {
-                let requests = self.messages(&caller, body, &call);
+                let requests = self.messages(memory, &caller, body, &call);
                 messages::await_first(self.keep_alives(caller, requests), &mut interrupt).await
             }
             StreamMethod::KvRangeStream => {
-                let request = self.request(&caller, body, &call);
-                request.and_then(|request| self.range_stream(&caller, request)).await
+                let request = self.request(memory, &caller, body, &call);
+                request.and_then(|request| self.range_stream(memory, &caller, request)).await
             }
             StreamMethod::MaintenanceSnapshot => {
-                let request = self.request(&caller, body, &call);
-                let maintenance = MaintenanceApi { api: self };
+                let request = self.request(memory, &caller, body, &call);
+                let maintenance = MaintenanceApi { api: self, memory };
                 request.and_then(|()| maintenance.snapshot(&caller)).await
             }
             StreamMethod::ElectionObserve => {
-                let request = self.request(&caller, body, &call);
+                let request = self.request(memory, &caller, body, &call);
                 request
-                    .and_then(|request| RecipeApi::new(self).observe(&caller, request))
+                    .and_then(|request| RecipeApi::new(self).observe(memory, &caller, request))
                     .and_then(|responses| messages::await_first(responses, &mut interrupt))
                     .await
             }
             StreamMethod::HealthWatch => {
-                let request = self.request(&caller, body, &call).await;
+                let request = self.request(memory, &caller, body, &call).await;
                 request.map(|request| health::watch(self.node.clone(), request))
             }
         };
@@ -340,6 +360,7 @@ impl Api {
     /// Returns the requests of a call that has several.
     fn messages<Q: prost::Message + Default>(
         &self,
+        memory: &CallMemory<'_>,
         caller: &Caller,
         body: Body,
         call: &Call<Arc<Metrics>>,
@@ -349,17 +370,18 @@ impl Api {
         let admit_long =
             Box::new(move |context: &mut Context<'_>| api.check_login(context, &caller));
         let limit = self.max_request_bytes(call.method);
-        Messages::new(body, limit, call, admit_long)
+        Messages::new(memory, body, limit, call, admit_long)
     }
 
     /// Returns the request of a streaming call that has only one, and checks the permission.
     async fn request<Q: prost::Message + Default>(
         &self,
+        memory: &CallMemory<'_>,
         caller: &Caller,
         body: Body,
         call: &Call<Arc<Metrics>>,
     ) -> Result<Q, Status> {
-        let message = self.receive(call.method, caller, Payload::Arriving(body));
+        let message = self.receive(memory, call.method, caller, Payload::Arriving(body));
         let message = message.await?;
         call.metrics.received(call.method, message.len());
         // Not earlier: a client can delay its request until it has lost the permission. A stream
@@ -377,6 +399,7 @@ impl Api {
 /// Executes a unary call that requires a leader. It fails once this member has lost its leader.
 async fn execute_with_leader(
     api: &Api,
+    memory: &CallMemory<'_>,
     method: UnaryMethod,
     caller: &Caller,
     message: Bytes,
@@ -394,7 +417,7 @@ async fn execute_with_leader(
     let leader_loss = cluster.isolated(|raft| raft.lacks_leader().then_some(()));
     tokio::select! {
         biased;
-        response = api.execute(method, caller, message) => response,
+        response = api.execute(memory, method, caller, message) => response,
         () = leader_loss => Err(status::unavailable(error)),
     }
 }

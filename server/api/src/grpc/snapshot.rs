@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use bytes::{Bytes, BytesMut};
 use futures_util::{Stream, StreamExt, stream};
 use quorate_etcd_files::{Hashing, SnapshotHeader, SnapshotWriter, WriteError};
-use quorate_net::memory;
+use quorate_net::memory::CallMemory;
 use quorate_proto::etcdserverpb::SnapshotResponse;
 use quorate_store::Store;
 use tokio::sync::{mpsc, oneshot};
@@ -46,6 +46,7 @@ const MIN_BYTES_PER_SECOND: u64 = 4 << 20;
 /// If too many are in progress, or there is no memory for another one.
 pub(super) async fn stream(
     api: &Api,
+    memory: &CallMemory<'_>,
     mut entry: AuditEntry,
 ) -> Result<impl Stream<Item = Result<SnapshotResponse, Status>> + Send + 'static, Status> {
     // Fail instead of queueing.
@@ -58,7 +59,7 @@ pub(super) async fn stream(
     // A key and its value are copied into a row, and that into a page.
     let row_bytes = 3 * api.node.config().max_request_bytes;
     let bytes = BUFFER_BYTES + row_bytes + VERSION_BYTES * version_count;
-    let reservation = match memory::reserve_apart(bytes).await.map_err(status::no_memory) {
+    let reservation = match memory.reserve_apart(bytes).await.map_err(status::no_memory) {
         Ok(reservation) => reservation,
         Err(status) => {
             entry.refuse(status.message());

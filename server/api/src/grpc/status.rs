@@ -240,8 +240,9 @@ pub fn no_memory(refusal: memory::Refusal) -> Status {
 pub fn value(error: ValueError) -> Status {
     match error {
         ValueError::Corrupt(rotten) => Status::data_loss(format!("etcdserver: {rotten}")),
-        // `Reader::read` waits for a value, unless there is no memory to load it.
-        ValueError::NotResident(_) | ValueError::NoMemory => no_memory(memory::last_refusal()),
+        ValueError::NoMemory(refusal) => no_memory(refusal),
+        // `Reader::read` loads such a value, so this is not expected. Nothing was done.
+        ValueError::NotResident(_) => unavailable(Unavailable::TooManyRequests),
     }
 }
 

@@ -18,6 +18,7 @@ use tonic::Status;
 
 use super::{limits, status};
 use quorate_net::body::{InputBuffer, MAX_ANONYMOUS_BYTES, next_frame};
+use quorate_net::memory::{CallMemory, Purpose};
 
 /// Length of a message's prefix: one byte for the compression flag, four for the length.
 pub(crate) const PREFIX_BYTES: usize = 5;
@@ -28,6 +29,7 @@ pub(crate) const PREFIX_BYTES: usize = 5;
 /// # Errors
 /// Go's gRPC errors for a message that is too large or compressed; that of `admit_long`.
 pub(super) async fn receive<'a>(
+    memory: &CallMemory<'_>,
     mut body: Body,
     limit: usize,
     admit_long: impl FnOnce() -> BoxFuture<'a, Result<(), Status>>,
@@ -47,7 +49,7 @@ pub(super) async fn receive<'a>(
         return Ok(received);
     }
     let announced = PREFIX_BYTES + len;
-    let mut buffer = InputBuffer::default();
+    let mut buffer = InputBuffer::new(memory.client(), Purpose::Input);
     // Reserve these bytes first, because they stay buffered while `admit_long` waits.
     buffer.push(&received, announced).map_err(status::no_memory)?;
     drop(received);
@@ -61,7 +63,7 @@ pub(super) async fn receive<'a>(
     {
         buffer.push(&piece, announced).map_err(status::no_memory)?;
     }
-    Ok(buffer.take(buffer.len()))
+    Ok(buffer.take(memory, buffer.len()))
 }
 
 /// Returns the message in a received body.
@@ -170,7 +172,9 @@ mod tests {
             pieces.iter().map(|piece| Ok(Bytes::copy_from_slice(piece))).collect();
         let body = Body::from_stream(tokio_stream::iter(pieces));
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
-        let received = runtime.block_on(receive(body, limit, || Box::pin(ready(Ok(())))))?;
+        let memory = CallMemory::for_member();
+        let received =
+            runtime.block_on(receive(&memory, body, limit, || Box::pin(ready(Ok(())))))?;
         decode(message(received, limit)?)
     }
 

@@ -22,14 +22,18 @@ use tonic::Status;
 use super::unary::{decode, framed};
 use super::{Api, status};
 use quorate_auth::Caller;
-use quorate_net::memory;
+use quorate_net::memory::{self, CallMemory};
 use quorate_node::{Linearized, LoginError, Node};
 
 /// Waits for the memory of a response that has up to `factor` times the bytes of all users and
 /// roles. Most have only a few of them, so none is refused as too large.
-pub(crate) async fn reserve_for_copies(node: &Node, factor: u64) -> Result<(), memory::Refusal> {
+pub(crate) async fn reserve_for_copies(
+    node: &Node,
+    memory: &CallMemory<'_>,
+    factor: u64,
+) -> Result<(), memory::Refusal> {
     let auth_bytes = node.reader().view(|store| store.auth().bytes()).await;
-    memory::reserve((factor * auth_bytes).min(memory::share_bytes() / 2)).await
+    memory.reserve((factor * auth_bytes).min(memory.client().share_bytes() / 2)).await
 }
 
 fn admits_guests(store: &Store) -> bool {
@@ -40,6 +44,7 @@ fn admits_guests(store: &Store) -> bool {
 /// The handlers of the Auth service.
 pub(super) struct AuthApi<'a> {
     pub(super) api: &'a Api,
+    pub(super) memory: &'a CallMemory<'a>,
 }
 
 impl AuthApi<'_> {
@@ -91,7 +96,7 @@ impl AuthApi<'_> {
         // Identify the caller again: the token may have been revoked while a password was hashed.
         let requester = self.api.requester(caller).await?;
         let operation = Operation::Auth(change);
-        let (header, _) = self.api.propose(&requester, bytes, operation).await?;
+        let (header, _) = self.api.propose(self.memory, &requester, bytes, operation).await?;
         if method == AuthMethod::AuthEnable && self.api.view(admits_guests).await {
             return Err(Status::failed_precondition(
                 "v2 clients without a login still have the guest role, because the cluster uses its \
@@ -165,7 +170,7 @@ impl AuthApi<'_> {
     async fn list(&self, caller: &Caller, method: AuthMethod) -> Result<Bytes, Status> {
         let (linearized, requester) = self.catch_up(caller).await?;
         self.api.permit_root(&requester).await?;
-        reserve_for_copies(&self.api.node, 3).await.map_err(status::no_memory)?;
+        reserve_for_copies(&self.api.node, self.memory, 3).await.map_err(status::no_memory)?;
         let header = self.api.latest_header();
         let names = linearized.view(|store| match method {
             AuthMethod::UserList => store.auth().users().keys().cloned().collect(),
@@ -183,7 +188,7 @@ impl AuthApi<'_> {
         let is_caller = matches!(&requester, Requester::User { name: user, .. } if **user == name);
         // Check before the lookup, so that other users cannot probe which names exist.
         self.api.permit(&requester, |_, rights| is_caller || rights.is_root()).await?;
-        reserve_for_copies(&self.api.node, 3).await.map_err(status::no_memory)?;
+        reserve_for_copies(&self.api.node, self.memory, 3).await.map_err(status::no_memory)?;
         let header = self.api.latest_header();
         let roles = linearized.view(|store| {
             let user = store.auth().users().get(&name)?;
@@ -206,7 +211,7 @@ impl AuthApi<'_> {
                 rights.is_root() || user.is_some_and(|user| user.roles.contains(&name))
             })
             .await?;
-        reserve_for_copies(&self.api.node, 8).await.map_err(status::no_memory)?;
+        reserve_for_copies(&self.api.node, self.memory, 8).await.map_err(status::no_memory)?;
         let header = self.api.latest_header();
         let role = linearized.view(|store| store.auth().roles().get(&name).cloned());
         let Some(role) = role.await.map_err(status::unavailable)? else {

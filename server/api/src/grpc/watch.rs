@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use axum_core::body::Body;
 use http::Response;
+use quorate_net::memory::CallMemory;
 use quorate_net::{Continuous, WakesItself};
 use quorate_proto::etcdserverpb::WatchRequest;
 
@@ -25,6 +26,7 @@ impl Api {
     /// Serves a Watch call until `interrupt` resolves.
     pub(super) async fn watch(
         &self,
+        memory: &CallMemory<'_>,
         call: Call<Arc<Metrics>>,
         caller: Caller,
         requests: Messages<WatchRequest>,
@@ -33,7 +35,8 @@ impl Api {
         // Makes sure that this member knows the caller's token, even after a recent login at
         // another member. Permissions are checked for each watcher.
         let _ = self.requester(&caller).await;
-        let stream = WatchBody::new(self.clone(), call, caller, requests, Box::pin(interrupt));
+        let stream =
+            WatchBody::new(self.clone(), memory, call, caller, requests, Box::pin(interrupt));
         let mut response = unary::grpc(Body::new(stream));
         response.extensions_mut().insert(WakesItself);
         response.extensions_mut().insert(Continuous);

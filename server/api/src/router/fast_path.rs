@@ -26,6 +26,7 @@ use crate::web::login::Credentials;
 use crate::web::path::{self, below};
 use quorate_net::Parsed;
 use quorate_net::fast_path::MAX_BYTES;
+use quorate_net::memory::CallMemory;
 use quorate_net::tls::ClientCertificate;
 use quorate_node::Node;
 use quorate_node::trace::RequestSpan;
@@ -201,12 +202,13 @@ impl FastRequest {
     pub(super) async fn respond(
         self,
         node: &Node,
+        memory: &CallMemory<'_>,
         certificate: Option<&ClientCertificate>,
         is_last: impl Fn() -> bool,
     ) -> (Vec<u8>, Option<Body>) {
         let Self { mut request, span } = self;
         request.credentials.certificate = certificate.cloned();
-        let handler = || keys::execute(node, request);
+        let handler = || keys::execute(node, memory, request);
         let response = trace::run(span, handler, |response| response.status).await;
         let mut out = Vec::with_capacity(1024);
         out.extend_from_slice(b"HTTP/1.1 ");

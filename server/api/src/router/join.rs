@@ -12,6 +12,7 @@ use http_body_util::{BodyExt as _, Limited};
 use quorate_member::join::{Application, ServerStatus};
 use quorate_net::body::PAUSE_TIMEOUT;
 use quorate_net::limits::Role;
+use quorate_net::memory::CallMemory;
 use quorate_net::task::spawn_blocking;
 use quorate_net::tls::{ClientCertificate, ProvedSecret};
 use quorate_net::{CallResponse, Handler, Parsed};
@@ -157,9 +158,10 @@ impl WaitingRouter {
 
 impl Handler for WaitingRouter {
     type Method = !;
+    type Admitted = ();
     type FastRequest = !;
 
-    async fn respond(&self, request: Request<Body>) -> Response<Body> {
+    async fn respond(&self, _: &CallMemory<'_>, request: Request<Body>) -> Response<Body> {
         let mut response = self.route(request).await;
         if self.role == Role::Peer {
             peer::write_protocol(response.headers_mut());
@@ -176,15 +178,17 @@ impl Handler for WaitingRouter {
         None
     }
 
-    #[allow(unreachable_code, reason = "the type of the future must be named")]
-    fn call(
-        self: &Arc<Self>,
+    fn admit(
+        &self,
         method: !,
         _: &quorate_http2::Request,
         _: Option<&ClientCertificate>,
-        _: Bytes,
-    ) -> impl Future<Output = CallResponse> + Send + use<> {
-        std::future::ready(match method {})
+    ) -> Result<(), Box<Response<Body>>> {
+        match method {}
+    }
+
+    async fn call(&self, _: &CallMemory<'_>, method: !, (): (), _: Bytes) -> CallResponse {
+        match method {}
     }
 
     fn parse_fast(&self, _: &[u8]) -> Parsed<!> {
@@ -193,6 +197,7 @@ impl Handler for WaitingRouter {
 
     async fn respond_fast(
         &self,
+        _: &CallMemory<'_>,
         request: !,
         _: Option<&ClientCertificate>,
         _: impl Fn() -> bool + Send,

@@ -13,6 +13,7 @@
 use axum_core::body::Body;
 use http::uri::Authority;
 use http::{Method, Request, Response, StatusCode};
+use quorate_net::memory::CallMemory;
 use quorate_store::Store;
 use quorate_store::tree::{Lister, WalkStep};
 
@@ -45,7 +46,11 @@ pub(super) fn key(path: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Creates a token for a cluster of `?size=` members, by default 3, and returns its URL.
-pub(super) async fn new(node: &Node, request: &mut Request<Body>) -> Response<Body> {
+pub(super) async fn new(
+    node: &Node,
+    memory: &CallMemory<'_>,
+    request: &mut Request<Body>,
+) -> Response<Body> {
     if !matches!(*request.method(), Method::GET | Method::POST) {
         return method_not_allowed("GET,POST");
     }
@@ -55,7 +60,7 @@ pub(super) async fn new(node: &Node, request: &mut Request<Body>) -> Response<Bo
         let text = "web pages cannot create tokens: request this URL with curl\n";
         return text_response(StatusCode::FORBIDDEN, text);
     }
-    let form = read_form(request, MAX_ANONYMOUS_BYTES as u64).await;
+    let form = read_form(memory, request, MAX_ANONYMOUS_BYTES as u64).await;
     if let Err(error @ FormError::NoMemory(_)) = &form {
         return text_response(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n"));
     }
@@ -88,7 +93,7 @@ pub(super) async fn new(node: &Node, request: &mut Request<Body>) -> Response<Bo
             event_source: None,
             needs_disconnect: false,
         };
-        let response = keys::execute(node, put).await;
+        let response = keys::execute(node, memory, put).await;
         if response.status != StatusCode::CREATED {
             return response.into_response(node);
         }

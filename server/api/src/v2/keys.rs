@@ -10,9 +10,9 @@ use http::header::{HeaderValue, USER_AGENT};
 use http::{Method, Request, Response, StatusCode};
 use hyper::body::Body as _;
 use quorate_store::command::{Blob, Operation};
-use quorate_store::tree::{self, Condition, Event, GuestScope, Op, Path, View, Write};
+use quorate_store::tree::{self, Condition, Event, FileOrDir, GuestScope, Op, Path, View, Write};
 use quorate_store::{
-    Action, Outcome, Refusal, Reply, Requester, Revision, Store, ValueError, Values,
+    Action, Outcome, ReadError, Refusal, Reply, Requester, Revision, Store, ValueError, Values,
 };
 
 use super::access::{self, Client};
@@ -29,7 +29,7 @@ use crate::web::form::{Form, FormError};
 use crate::web::login::{self, Credentials};
 use crate::web::method_not_allowed;
 use quorate_net::body::MAX_ANONYMOUS_BYTES;
-use quorate_net::memory;
+use quorate_net::memory::CallMemory;
 use quorate_node::IdentifyError;
 use quorate_node::metrics::WriteKind;
 use quorate_node::{Node, Unavailable};
@@ -40,7 +40,12 @@ const ESCAPED_BYTES: u64 = 3;
 const FORM_SLACK_BYTES: u64 = 64 << 10;
 
 /// Answers a request for `key`, the decoded and clean path after `/v2/keys`.
-pub(super) async fn handle(node: &Node, key: &[u8], request: &mut Request<Body>) -> Response<Body> {
+pub(super) async fn handle(
+    node: &Node,
+    memory: &CallMemory<'_>,
+    key: &[u8],
+    request: &mut Request<Body>,
+) -> Response<Body> {
     let method = request.method().clone();
     if !matches!(method, Method::HEAD | Method::GET | Method::PUT | Method::POST | Method::DELETE) {
         return method_not_allowed("HEAD,GET,PUT,POST,DELETE");
@@ -67,9 +72,9 @@ pub(super) async fn handle(node: &Node, key: &[u8], request: &mut Request<Body>)
         needs_disconnect: needs_disconnect(
             request.headers().get(USER_AGENT).map(HeaderValue::as_bytes),
         ),
-        form: read_form(request, limit).await,
+        form: read_form(memory, request, limit).await,
     };
-    execute(node, parsed).await.into_response(node)
+    execute(node, memory, parsed).await.into_response(node)
 }
 
 /// Checks that the client may write `key`, before a long body is read.
@@ -123,13 +128,17 @@ pub(crate) struct KeysRequest {
 }
 
 /// Executes a request.
-pub(crate) async fn execute(node: &Node, request: KeysRequest) -> KeysResponse {
+pub(crate) async fn execute(
+    node: &Node,
+    memory: &CallMemory<'_>,
+    request: KeysRequest,
+) -> KeysResponse {
     let counts = &node.metrics().tree;
     let method = request.method.clone();
     counts.received(method.as_str());
     let began = Instant::now();
     let needs_disconnect = request.needs_disconnect;
-    let response = perform(node, request).await;
+    let response = perform(node, memory, request).await;
     // A read may wait for a change.
     if !matches!(method, Method::GET | Method::HEAD) {
         node.slow_requests().report_if_slow(method.as_str(), began.elapsed());
@@ -143,7 +152,11 @@ pub(crate) async fn execute(node: &Node, request: KeysRequest) -> KeysResponse {
     }
 }
 
-async fn perform(node: &Node, request: KeysRequest) -> Result<KeysResponse, Error> {
+async fn perform(
+    node: &Node,
+    memory: &CallMemory<'_>,
+    request: KeysRequest,
+) -> Result<KeysResponse, Error> {
     let method = &request.method;
     let key = &request.key[..];
     let form = request.form.map_err(|error| match error {
@@ -162,13 +175,13 @@ async fn perform(node: &Node, request: KeysRequest) -> Result<KeysResponse, Erro
     // As in etcd, `quorum` takes precedence over `wait`.
     if method == Method::GET && params.quorum {
         node.reader().read_index().await.map_err(unavailable)?;
-        return get(node, &caller, &path, &params).await;
+        return get(node, memory, &caller, &path, &params).await;
     }
     if method == Method::GET && params.wait {
-        return watch::begin(node, path, &params, request.event_source, caller).await;
+        return watch::begin(node, memory, path, &params, request.event_source, caller).await;
     }
     let Some(op) = operation(method, &params) else {
-        return get(node, &caller, &path, &params).await;
+        return get(node, memory, &caller, &path, &params).await;
     };
     let request = tree::Request { path, op };
     if let Err(error) = admit_write(node, &caller, &request, params.recursive).await {
@@ -179,7 +192,7 @@ async fn perform(node: &Node, request: KeysRequest) -> Result<KeysResponse, Erro
         }
         return Err(error);
     }
-    write(node, &caller, request, &params).await
+    write(node, memory, &caller, request, &params).await
 }
 
 /// Checks the permission and the size of a write.
@@ -231,6 +244,7 @@ fn operation(method: &Method, params: &Params) -> Option<Op> {
 
 async fn write(
     node: &Node,
+    memory: &CallMemory<'_>,
     caller: &Client<'_>,
     request: tree::Request,
     params: &Params,
@@ -240,13 +254,13 @@ async fn write(
     node.cluster().check_writable().map_err(unavailable)?;
     if params.value.len() >= values::LONG_BYTES {
         // The response repeats the value.
-        let reserved = memory::reserve(values::memory_bytes(&params.value)).await;
+        let reserved = memory.reserve(values::memory_bytes(&params.value)).await;
         reserved.map_err(|refusal| unavailable(refusal.into()))?;
     }
     let kind = WriteKind::from(&request.op);
     let proposed = node
         .proposer()
-        .propose_for_client(Source::V2.name(), &caller.requester, Operation::Tree(request))
+        .propose_for_client(memory, Source::V2.name(), &caller.requester, Operation::Tree(request))
         .await;
     let outcome = proposed.map_err(unavailable)?;
     node.metrics().tree.wrote(kind, outcome.result.is_ok());
@@ -271,7 +285,7 @@ async fn write(
         if params.refresh {
             // Both nodes have the stored value. If this fails, the client may simply repeat it.
             let value = event.node.value.as_deref().unwrap_or_default();
-            let reserved = memory::reserve(2 * values::memory_bytes(value)).await;
+            let reserved = memory.reserve(2 * values::memory_bytes(value)).await;
             reserved.map_err(|refusal| unavailable(refusal.into()))?;
         }
         render::event(&mut body, &event, 0);
@@ -309,6 +323,7 @@ fn write_event(
 
 async fn get(
     node: &Node,
+    memory: &CallMemory<'_>,
     caller: &Client<'_>,
     path: &Path,
     params: &Params,
@@ -317,44 +332,56 @@ async fn get(
     // outside it.
     let mut exists = None;
     let attempt = |store: &Store, values: &dyn Values| {
-        let values = &ReservedValues::new(values);
-        let current = store.revision();
-        let rights = caller.may_read(store, params.recursive)?;
-        if store.is_incomplete() {
-            return Err(unavailable(Unavailable::Incomplete));
-        }
-        // If `recursive`, everything below the path is readable. Otherwise each child is checked.
-        let child_rights = (!params.recursive && !rights.is_root()).then(|| rights.clone());
-        let at = revision_to_read(store, params.revision)?;
-        let found = View::new(store, at).find(path);
-        exists = Some(found.is_ok());
-        let found = found.map_err(|refusal| Error::of_store(&refusal, current.get()))?;
-        let guest = GuestScope::of(store, &caller.requester);
-        if guest.as_ref().is_some_and(|guest| !guest.shows(path.as_bytes(), found)) {
-            return Err(Error::unauthorized());
-        }
+        let (found, options) = match find(store, caller, path, params, &mut exists) {
+            Ok(found) => found,
+            Err(error) => return Ok(Err(error)),
+        };
+        let values = &ReservedValues::new(memory, values);
         let mut body = Vec::with_capacity(512);
-        let last =
-            if params.sorted { None } else { listing::oldest_last(store, path, at, guest.clone()) };
-        let options = ListingOptions { at, recursive: params.recursive, child_rights, last, guest };
         let now = node.cluster().cluster_time();
-        let listing = Listing::begin(&mut body, path, found, options, now, values);
-        let mut listing = listing.map_err(internal_error)?;
+        let mut listing = Listing::begin(&mut body, path, found, options, now, values)?;
         // The first piece is written here, while an error can still set the HTTP status.
-        listing.write(&mut body, store, values).map_err(internal_error)?;
-        Ok((current, listing.into_content(node.reader(), store, body)))
+        listing.write(&mut body, store, values)?;
+        Ok(Ok((store.revision(), listing.into_content(memory, node.reader(), store, body))))
     };
     // A recursive listing can be large, so it takes turns with other long reads.
     let read = if params.recursive {
-        node.reader().read_in_turn(attempt).await
+        node.reader().read_in_turn(memory, attempt).await
     } else {
-        node.reader().read(attempt).await
+        node.reader().read(memory, attempt).await
     };
     if let Some(exists) = exists {
         node.metrics().tree.read(params.recursive, exists);
     }
-    let (current, body) = read?;
+    let (current, body) = read.map_err(unreadable)??;
     Ok(found(node, StatusCode::OK, current, body))
+}
+
+/// Looks up the path of a get that the caller may read. Sets `exists` once it has looked.
+fn find<'a>(
+    store: &'a Store,
+    caller: &Client<'_>,
+    path: &Path,
+    params: &Params,
+    exists: &mut Option<bool>,
+) -> Result<(FileOrDir<'a>, ListingOptions), Error> {
+    let rights = caller.may_read(store, params.recursive)?;
+    if store.is_incomplete() {
+        return Err(unavailable(Unavailable::Incomplete));
+    }
+    // If `recursive`, everything below the path is readable. Otherwise each child is checked.
+    let child_rights = (!params.recursive && !rights.is_root()).then(|| rights.clone());
+    let at = revision_to_read(store, params.revision)?;
+    let found = View::new(store, at).find(path);
+    *exists = Some(found.is_ok());
+    let found = found.map_err(|refusal| Error::of_store(&refusal, store.revision().get()))?;
+    let guest = GuestScope::of(store, &caller.requester);
+    if guest.as_ref().is_some_and(|guest| !guest.shows(path.as_bytes(), found)) {
+        return Err(Error::unauthorized());
+    }
+    let last =
+        if params.sorted { None } else { listing::oldest_last(store, path, at, guest.clone()) };
+    Ok((found, ListingOptions { at, recursive: params.recursive, child_rights, last, guest }))
 }
 
 /// Returns the revision to read. If `requested` is 0, that is the latest one.
@@ -374,13 +401,13 @@ fn revision_to_read(store: &Store, requested: u64) -> Result<Revision, Error> {
     }
 }
 
-fn internal_error(error: ValueError) -> Error {
+fn unreadable(error: ReadError) -> Error {
     match error {
-        ValueError::Corrupt(_) => {
+        ReadError::Value(ValueError::NoMemory(refusal)) => unavailable(refusal.into()),
+        // `Reader::read` loads such a value, so this is not expected. Nothing was done.
+        ReadError::Value(ValueError::NotResident(_)) => unavailable(Unavailable::TooManyRequests),
+        ReadError::Value(ValueError::Corrupt(_)) | ReadError::Refused(_) => {
             Error::of_request(Code::RaftInternal, format!("quorate: {error}"))
-        }
-        ValueError::NotResident(_) | ValueError::NoMemory => {
-            unavailable(memory::last_refusal().into())
         }
     }
 }

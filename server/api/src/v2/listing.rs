@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use futures_util::TryStreamExt as _;
 use futures_util::{StreamExt, stream};
+use quorate_net::memory::CallMemory;
 use quorate_store::auth::Rights;
 use quorate_store::tree::{FileOrDir, GuestScope, Lister, Path, View, WalkStep};
 use quorate_store::{
@@ -147,6 +148,7 @@ impl Listing {
     /// Returns the complete body. `first` is the part that was written from `store`.
     pub(super) fn into_content(
         self,
+        memory: &CallMemory<'_>,
         reader: &Arc<Reader>,
         store: &Store,
         first: Vec<u8>,
@@ -155,19 +157,20 @@ impl Listing {
             return Content::Buffered(first);
         }
         // Pin under the same lock as the first piece, so that no compaction comes in between.
-        let state = (reader.pin_in(store, self.at), self);
-        let rest = stream::try_unfold(state, |(pinned, listing)| async move {
+        let state = (memory.share(), reader.pin_in(store, self.at), self);
+        let rest = stream::try_unfold(state, |(memory, pinned, listing)| async move {
             if listing.done {
                 return Ok(None);
             }
-            let written = pinned.read_in_turn(|store, values| {
+            let written = pinned.read_in_turn(&memory, |store, values| {
                 // A copy, because a failed attempt is repeated.
                 let mut next = listing.clone();
                 let mut piece = Vec::with_capacity(PIECE_BYTES + 4096);
-                next.write(&mut piece, store, &ReservedValues::new(values)).map(|()| (next, piece))
+                let values = ReservedValues::new(&memory, values);
+                next.write(&mut piece, store, &values).map(|()| (next, piece))
             });
             let (next, piece) = written.await.inspect_err(|error| pinned.report_abort(error))?;
-            Ok::<_, ReadError>(Some((piece, (pinned, next))))
+            Ok::<_, ReadError>(Some((piece, (memory, pinned, next))))
         });
         // Never pass on an empty piece: in chunked encoding, an empty chunk ends the body.
         let rest = rest.try_filter(|piece| ready(!piece.is_empty()));

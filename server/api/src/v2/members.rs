@@ -8,6 +8,7 @@ use axum_core::body::Body;
 use axum_core::response::IntoResponse;
 use http::header::CONTENT_TYPE;
 use http::{Method, Request, Response, StatusCode};
+use quorate_net::memory::CallMemory;
 use quorate_store::{MemberChange, MemberInfo, Refusal, Requester};
 use serde_json::Value;
 use serde_json::error::Category;
@@ -43,6 +44,7 @@ fn member(member: &MemberInfo) -> String {
 /// Answers `/v2/members` and the paths below it.
 pub(super) async fn members(
     node: &Node,
+    memory: &CallMemory<'_>,
     path: &[u8],
     request: &mut Request<Body>,
 ) -> Response<Body> {
@@ -55,7 +57,7 @@ pub(super) async fn members(
             listed.unwrap_or_else(|error| error.into_response(node))
         }
         (&Method::POST, _) | (&Method::PUT | &Method::DELETE, Some(_)) => {
-            audited_change(node, name.unwrap_or_default(), request).await
+            audited_change(node, memory, name.unwrap_or_default(), request).await
         }
         (&Method::PUT | &Method::DELETE, None) => {
             // etcd sends no `Allow` header here.
@@ -85,7 +87,12 @@ fn get(
 }
 
 /// Runs [`change`] if the client is root, and logs it.
-async fn audited_change(node: &Node, name: &[u8], request: &mut Request<Body>) -> Response<Body> {
+async fn audited_change(
+    node: &Node,
+    memory: &CallMemory<'_>,
+    name: &[u8],
+    request: &mut Request<Body>,
+) -> Response<Body> {
     let call = match *request.method() {
         Method::POST => "MemberAdd",
         Method::PUT => "MemberUpdate",
@@ -95,7 +102,7 @@ async fn audited_change(node: &Node, name: &[u8], request: &mut Request<Body>) -
     let id = String::from_utf8_lossy(name);
     match login::root_change(node, credentials, call, &id).await {
         Ok((root, mut entry)) => {
-            let result = change(node, &root, name, request, &mut entry).await;
+            let result = change(node, memory, &root, name, request, &mut entry).await;
             login::finish(node, entry, result).await
         }
         Err(response) => response,
@@ -106,6 +113,7 @@ async fn audited_change(node: &Node, name: &[u8], request: &mut Request<Body>) -
 /// details.
 async fn change(
     node: &Node,
+    memory: &CallMemory<'_>,
     requester: &Requester,
     name: &[u8],
     request: &mut Request<Body>,
@@ -113,7 +121,7 @@ async fn change(
 ) -> Result<Response<Body>, V2Error> {
     let (id, change, added) = match *request.method() {
         Method::POST => {
-            let urls = peer_urls(node, request).await?;
+            let urls = peer_urls(node, memory, request).await?;
             let id = node.members().new_member_id();
             // The response has the added member, even if it has already been removed.
             let added = MemberInfo {
@@ -125,7 +133,7 @@ async fn change(
         }
         Method::PUT => {
             let id = parse_id(name)?;
-            let urls = peer_urls(node, request).await?;
+            let urls = peer_urls(node, memory, request).await?;
             let peer_urls = urls.iter().map(Url::to_string).collect();
             (id, MemberChange::Update { peer_urls }, None)
         }
@@ -165,7 +173,11 @@ fn parse_id(name: &[u8]) -> Result<u64, V2Error> {
 }
 
 /// Reads the peer URLs from a request's body.
-async fn peer_urls(node: &Node, request: &mut Request<Body>) -> Result<Vec<Url>, V2Error> {
+async fn peer_urls(
+    node: &Node,
+    memory: &CallMemory<'_>,
+    request: &mut Request<Body>,
+) -> Result<Vec<Url>, V2Error> {
     let kind = request.headers().get(CONTENT_TYPE);
     let kind = kind.map_or_else(Default::default, |kind| String::from_utf8_lossy(kind.as_bytes()));
     // As in etcd, the media type is normalized only if it has parameters.
@@ -176,7 +188,7 @@ async fn peer_urls(node: &Node, request: &mut Request<Body>) -> Result<Vec<Url>,
     if kind != "application/json" {
         return Err(V2Error(415, format!("Bad Content-Type {kind}, accept application/json")));
     }
-    let body = read_body(node, request).await?;
+    let body = read_body(node, memory, request).await?;
     let texts = json_urls(&body).map_err(V2Error::bad_request)?;
     check_list(&texts)?;
     Url::parse_all(&texts).map_err(V2Error::bad_request)

@@ -6,7 +6,7 @@ use http::header::{self, HeaderValue};
 use http::{Method, Request};
 use hyper::body::Body as _;
 use quorate_net::body::{BodyError, InputBuffer, next_frame};
-use quorate_net::memory;
+use quorate_net::memory::{CallMemory, Purpose};
 use quorate_node::Node;
 use tokio::task::coop::consume_budget;
 
@@ -24,14 +24,18 @@ const FORM_FACTOR: u64 = 3;
 const JSON_FACTOR: u64 = 32;
 
 /// Reads the parameters of a request from its body, of at most `limit` bytes, and its query.
-pub(super) async fn read_form(request: &mut Request<Body>, limit: u64) -> Result<Form, FormError> {
+pub(super) async fn read_form(
+    memory: &CallMemory<'_>,
+    request: &mut Request<Body>,
+    limit: u64,
+) -> Result<Form, FormError> {
     let kind = request.headers().get(header::CONTENT_TYPE);
     let kind = BodyKind::of(request.method(), kind.map(HeaderValue::as_bytes))?;
     let mut text = Bytes::new();
     if kind != BodyKind::Unread {
         let body = std::mem::take(request.body_mut());
-        text = read_limited(body, limit).await?;
-        memory::reserve(FORM_FACTOR * text.len() as u64).await?;
+        text = read_limited(memory, body, limit).await?;
+        memory.reserve(FORM_FACTOR * text.len() as u64).await?;
     }
     // Reading, parsing and proposing a long value are separate steps, between which other
     // tasks may run.
@@ -96,9 +100,13 @@ pub(crate) fn parameters(kind: BodyKind, text: &[u8], query: &[u8]) -> Result<Fo
     Ok(form)
 }
 
-async fn read_limited(mut body: Body, limit: u64) -> Result<Bytes, FormError> {
+async fn read_limited(
+    memory: &CallMemory<'_>,
+    mut body: Body,
+    limit: u64,
+) -> Result<Bytes, FormError> {
     let announced = body.size_hint().upper().unwrap_or(limit).min(limit);
-    let mut text = InputBuffer::default();
+    let mut text = InputBuffer::new(memory.client(), Purpose::Input);
     while let Some(frame) = next_frame(&mut body).await {
         let piece = match frame {
             Ok(frame) => frame.into_data().unwrap_or_default(),
@@ -114,18 +122,22 @@ async fn read_limited(mut body: Body, limit: u64) -> Result<Bytes, FormError> {
         }
         text.push(&piece, announced as usize)?;
     }
-    Ok(text.take(text.len()))
+    Ok(text.take(memory, text.len()))
 }
 
 /// Reads the body of a request outside `/v2/keys`.
-pub(super) async fn read_body(node: &Node, request: &mut Request<Body>) -> Result<Bytes, V2Error> {
+pub(super) async fn read_body(
+    node: &Node,
+    memory: &CallMemory<'_>,
+    request: &mut Request<Body>,
+) -> Result<Bytes, V2Error> {
     let body = std::mem::take(request.body_mut());
-    let body = read_limited(body, node.config().max_request_bytes).await;
+    let body = read_limited(memory, body, node.config().max_request_bytes).await;
     let body = body.map_err(|error| match error {
         FormError::NoMemory(refusal) => V2Error::unavailable(refusal),
         error => V2Error::bad_request(error),
     })?;
-    memory::reserve(JSON_FACTOR * body.len() as u64).await.map_err(V2Error::unavailable)?;
+    memory.reserve(JSON_FACTOR * body.len() as u64).await.map_err(V2Error::unavailable)?;
     Ok(body)
 }
 

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 
 use axum_core::body::Body;
 use http::{Method, Request, Response, StatusCode};
+use quorate_net::memory::CallMemory;
 use quorate_store::auth::tree::{Patterns, Refusal, Write};
 use quorate_store::auth::{self, Change, ROOT, User};
 use quorate_store::command::Operation;
@@ -28,6 +29,7 @@ type UsersResult = Result<Response<Body>, V2Error>;
 /// Answers a request for `path`, which follows `/v2/auth/`.
 pub(super) async fn handle(
     node: &Node,
+    memory: &CallMemory<'_>,
     path: &[u8],
     request: &mut Request<Body>,
 ) -> Option<Response<Body>> {
@@ -57,7 +59,7 @@ pub(super) async fn handle(
         if let Err(response) = login::root(node, credentials).await {
             return Some(response);
         }
-        if let Err(refusal) = reserve_for_copies(node, 8).await {
+        if let Err(refusal) = reserve_for_copies(node, memory, 8).await {
             return Some(json_message(StatusCode::SERVICE_UNAVAILABLE, &refusal.to_string()));
         }
         let found = |store: &Store| get(node, store.auth(), kind, name);
@@ -80,9 +82,9 @@ pub(super) async fn handle(
     let result = match call {
         "AuthEnable" => write(node, &root, Write::Enable).await,
         "AuthDisable" => write(node, &root, Write::Disable).await,
-        "UserPut" => put_user(node, &root, name, request, &mut entry).await,
+        "UserPut" => put_user(node, memory, &root, name, request, &mut entry).await,
         "UserDelete" => delete_user(node, &root, name).await,
-        "RolePut" => put_role(node, &root, name, request, &mut entry).await,
+        "RolePut" => put_role(node, memory, &root, name, request, &mut entry).await,
         _ => delete_role(node, &root, name).await,
     };
     Some(login::finish(node, entry, result).await)
@@ -155,12 +157,13 @@ struct UserRequest {
 
 async fn put_user(
     node: &Node,
+    memory: &CallMemory<'_>,
     requester: &Requester,
     name: &str,
     request: &mut Request<Body>,
     entry: &mut AuditEntry,
 ) -> UsersResult {
-    let fields: UserRequest = body(node, request).await?;
+    let fields: UserRequest = body(node, memory, request).await?;
     if fields.user.unwrap_or_default() != name {
         return Err(V2Error::bad_request("User JSON name does not match the name in the URL"));
     }
@@ -229,12 +232,13 @@ struct Paths {
 
 async fn put_role(
     node: &Node,
+    memory: &CallMemory<'_>,
     requester: &Requester,
     name: &str,
     request: &mut Request<Body>,
     entry: &mut AuditEntry,
 ) -> UsersResult {
-    let fields: RoleRequest = body(node, request).await?;
+    let fields: RoleRequest = body(node, memory, request).await?;
     if fields.role.unwrap_or_default() != name {
         return Err(V2Error::bad_request("Role JSON name does not match the name in the URL"));
     }
@@ -336,8 +340,12 @@ fn refused(refusal: Refusal) -> V2Error {
 
 /// Reads the first JSON value of a request's body, whatever its content type. As in Go, the case of
 /// field names is ignored: they are converted to lower case.
-async fn body<T: DeserializeOwned>(node: &Node, request: &mut Request<Body>) -> Result<T, V2Error> {
-    let body = read_body(node, request).await?;
+async fn body<T: DeserializeOwned>(
+    node: &Node,
+    memory: &CallMemory<'_>,
+    request: &mut Request<Body>,
+) -> Result<T, V2Error> {
+    let body = read_body(node, memory, request).await?;
     let mut values = serde_json::Deserializer::from_slice(&body).into_iter();
     let invalid = || V2Error::bad_request("Invalid JSON in request body.");
     let fields = match values.next() {

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::cell::Cell;
 
-use quorate_net::memory;
+use quorate_net::memory::CallMemory;
 use quorate_store::{BytesError, CorruptValue, ValueAt, Values};
 
 use crate::web::json;
@@ -11,16 +11,17 @@ use crate::web::json;
 /// The text of shorter values is bounded by the length of a piece.
 pub(super) const LONG_BYTES: usize = 4 << 10;
 
-/// The values of one attempt to write a piece of a response. One that has no memory yet counts as
-/// not resident, so the reader waits and repeats the attempt.
+/// The values of one attempt to write a piece of a response. If one has no memory yet, the
+/// attempt fails, and the reader waits and repeats it.
 pub(super) struct ReservedValues<'a> {
+    memory: &'a CallMemory<'a>,
     values: &'a dyn Values,
     bytes: Cell<u64>,
 }
 
 impl<'a> ReservedValues<'a> {
-    pub(super) fn new(values: &'a dyn Values) -> Self {
-        Self { values, bytes: Cell::new(0) }
+    pub(super) fn new(memory: &'a CallMemory<'a>, values: &'a dyn Values) -> Self {
+        Self { memory, values, bytes: Cell::new(0) }
     }
 }
 
@@ -34,7 +35,7 @@ impl Values for ReservedValues<'_> {
         let value = self.values.read(at)?;
         if value.len() >= LONG_BYTES {
             self.bytes.set(self.bytes.get() + memory_bytes(&value));
-            memory::cover(self.bytes.get()).map_err(|_| BytesError::NotResident)?;
+            self.memory.cover(self.bytes.get()).map_err(BytesError::NoMemory)?;
         }
         Ok(value)
     }

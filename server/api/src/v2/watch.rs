@@ -6,6 +6,7 @@ use axum_core::body::Body;
 use bytes::Bytes;
 use http::StatusCode;
 use quorate_net::connection_id;
+use quorate_net::memory::CallMemory;
 use quorate_node::Node;
 use quorate_store::tree::{Event, Path};
 use quorate_store::{ReadError, Requester, Store, Values};
@@ -29,6 +30,7 @@ const DENIED: &str = "permission denied";
 /// receives server-sent events, starting after the last one that it read.
 pub(super) async fn begin(
     node: &Node,
+    memory: &CallMemory<'_>,
     path: Path,
     params: &Params,
     event_source: Option<EventSource>,
@@ -59,7 +61,7 @@ pub(super) async fn begin(
     let (watch, accepted) = node.reader().view(accept).await?;
     let lines =
         Lines { mode, path: caller.path.to_vec(), recursive: params.recursive, buffer: Vec::new() };
-    let body = WatchBody { node: node.clone(), watch, lines };
+    let body = WatchBody { node: node.clone(), memory: memory.share(), watch, lines };
     let body = Content::Stream(body.into_body());
     let mut response = response::found(node, StatusCode::OK, accepted, body);
     if mode == TreeMode::Resumable {
@@ -71,6 +73,7 @@ pub(super) async fn begin(
 /// A watch in progress.
 struct WatchBody {
     node: Node,
+    memory: CallMemory<'static>,
     watch: TreeWatch,
     lines: Lines,
 }
@@ -157,13 +160,13 @@ impl WatchBody {
         let step = |store: &Store, values: &dyn Values| {
             // An earlier attempt may have failed after some events.
             self.lines.buffer = Vec::new();
-            let values = &ReservedValues::new(values);
+            let values = &ReservedValues::new(&self.memory, values);
             self.watch.step(store, values, &mut self.lines).map_err(ReadError::from)
         };
         let next = if is_behind {
-            self.node.reader().read_in_turn(step).await?
+            self.node.reader().read_in_turn(&self.memory, step).await?
         } else {
-            self.node.reader().read(step).await?
+            self.node.reader().read(&self.memory, step).await?
         };
         // The 200 status has already been sent, so the error goes into the body.
         if self.watch.end() == Some(TreeEnd::Denied) {

@@ -14,6 +14,7 @@ use tokio::sync::watch;
 
 use axum::body::Body;
 use axum::http::Request;
+use quorate_net::memory::Client;
 use quorate_net::timeouts::{HeadTimeout, Stage};
 use quorate_net::{Counters, Handler as _, Parsed, fast_path, http1_builder};
 use quorate_node::Node;
@@ -73,12 +74,16 @@ async fn by_fast_path(node: &Node, pieces: &[&[u8]], is_closing: bool) -> String
     let serving = async {
         let (mut input, stage) = (BytesMut::from(pieces[0]), Stage::new());
         let counters = Counters::default();
+        let session = fast_path::Session {
+            client: &Client::member(),
+            certificate: None,
+            stage: &stage,
+            counters: &counters,
+            stopping: &closed,
+        };
         // If the rest of a request arrives late, `fast_path::serve` leaves it to hyper. Continue
         // with it here instead.
-        while fast_path::serve(&mut server, &mut input, &routes, None, &stage, &counters, &closed)
-            .await
-            .expect("served")
-        {
+        while fast_path::serve(&mut server, &mut input, &routes, session).await.expect("served") {
             let next = routes.parse_fast(&input);
             assert!(!matches!(next, Parsed::Other), "{input:?} is declined");
         }
@@ -251,8 +256,14 @@ async fn head_timeout_restarts_for_a_request_passed_to_hyper() {
     client.write_all(&[&b"GET /v2/keys HTTP/1.1\r\n\r\n"[..], rest].concat()).await.expect("taken");
     let mut input = BytesMut::new();
     let counters = Counters::default();
-    let served =
-        fast_path::serve(&mut server, &mut input, &routes, None, &stage, &counters, &closed);
+    let session = fast_path::Session {
+        client: &Client::member(),
+        certificate: None,
+        stage: &stage,
+        counters: &counters,
+        stopping: &closed,
+    };
+    let served = fast_path::serve(&mut server, &mut input, &routes, session);
     assert!(served.await.expect("served"), "the rest is hyper's");
     assert_eq!(input, rest[..]);
     assert!(deadline().expect("a later head, too") > first);

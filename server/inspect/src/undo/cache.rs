@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use quorate_net::memory::{Purpose, Reservation};
+use quorate_net::memory::{Client, Purpose, Reservation};
 use quorate_node::Node;
 use quorate_store::Requester;
 use tokio::time::{Instant, sleep_until};
@@ -54,7 +54,7 @@ pub(super) fn find(node: &Node, scope: &Scope, next_key: &[u8]) -> Option<Arc<Pl
 }
 
 /// Adds a plan if there is memory for it, or renews it. It never displaces a running undo.
-pub(super) fn keep(node: &Node, plan: &Arc<Plan>) {
+pub(super) fn keep(node: &Node, client: &Client, plan: &Arc<Plan>) {
     let deadline = Instant::now() + IDLE_TIMEOUT;
     let mut entries = lock();
     if let Some(entry) = entries.iter_mut().find(|entry| Arc::ptr_eq(&entry.plan, plan)) {
@@ -63,7 +63,7 @@ pub(super) fn keep(node: &Node, plan: &Arc<Plan>) {
     }
     let member = MemberKey::of(node);
     let user = user_of(plan);
-    let mut reservation = Reservation::new(Purpose::Resident);
+    let mut reservation = client.reservation(Purpose::Resident);
     loop {
         let users_entries = entries.iter().enumerate();
         let users_entries = users_entries

@@ -9,14 +9,15 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_api::grpc::status;
 use quorate_backup::{BackupError, RecoveryTarget};
 use quorate_history::{CompactedWrites, Difference, Moment, RevertedWrites, TargetKey, UndoRules};
 use quorate_kubernetes::with_memory;
-use quorate_net::memory;
+use quorate_net::memory::CallMemory;
 use quorate_node::{Pace, Pinned, Reader};
 use quorate_proto::inspect::{KeyDifference, UndoResponse};
 use quorate_store::command::Txn;
-use quorate_store::{Key, KeyKind, KeyRange, Operation, Refusal, Revision, Store};
+use quorate_store::{Key, KeyKind, KeyRange, Operation, ReadError, Refusal, Revision, Store};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot};
 use tonic::Status;
@@ -58,7 +59,7 @@ impl InspectApi<'_> {
         {
             *moment = Moment::Revision(revision);
         }
-        let pinned = pin_target(node.reader(), &scope.target).await;
+        let pinned = pin_target(self.memory, node.reader(), &scope.target).await;
         let planner = Planner {
             scope,
             start: start.clone(),
@@ -71,34 +72,44 @@ impl InspectApi<'_> {
                 .unwrap_or(usize::MAX),
         };
         match (pinned, self.backup.clone()) {
-            (Ok(pinned), _) => planner.plan_from_store(pinned).await,
-            (Err(Refusal::Compacted { .. }), Some(access)) => {
-                let result = access.run("get", |backup| planner.plan_from_backup(backup)).await;
+            (Ok(pinned), _) => planner.plan_from_store(self.memory, pinned).await,
+            (Err(ReadError::Refused(Refusal::Compacted { .. })), Some(access)) => {
+                let result =
+                    access.run(self.memory, "get", |backup| planner.plan_from_backup(backup)).await;
                 result.map_err(SearchError::into_status)?
             }
-            (Err(refusal), _) => Err(refused(undone, &refusal, node.config().backup.is_some())),
+            (Err(ReadError::Refused(refusal)), _) => {
+                Err(refused(undone, &refusal, node.config().backup.is_some()))
+            }
+            (Err(ReadError::Value(error)), _) => Err(status::value(error)),
         }
     }
 }
 
 /// Pins the earlier state; `None` for a bulk write.
-async fn pin_target(reader: &Arc<Reader>, target: &Target) -> Result<Option<Pinned>, Refusal> {
+async fn pin_target(
+    memory: &CallMemory<'_>,
+    reader: &Arc<Reader>,
+    target: &Target,
+) -> Result<Option<Pinned>, ReadError> {
     let Some(moment) = target.moment() else { return Ok(None) };
-    let pinned = reader.read(|store, _| {
+    let pinned = reader.read(memory, |store, _| {
         if let Some(undone) = target.undone() {
             store.resolve_revision(undone.to_wire())?;
         }
         // A time that the store has is a revision by now.
-        let Moment::Revision(revision) = moment else { return Err(store.refuse_compacted(0)) };
+        let Moment::Revision(revision) = moment else {
+            return Err(store.refuse_compacted(0).into());
+        };
         Ok(Some(reader.pin_in(store, store.resolve_revision(revision.to_wire())?)))
     });
     pinned.await
 }
 
 impl Planner {
-    async fn plan_from_store(self, pinned: Option<Pinned>) -> PlanResult {
+    async fn plan_from_store(self, memory: &CallMemory<'_>, pinned: Option<Pinned>) -> PlanResult {
         // The thread continues for a moment if the call is cancelled.
-        let reservations = memory::keep();
+        let reservations = memory.keep();
         let (sender, receiver) = oneshot::channel();
         // Not a thread of the runtime, which would delay a shutdown.
         std::thread::spawn(move || {

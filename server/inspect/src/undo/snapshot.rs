@@ -7,6 +7,7 @@ use bytes::Bytes;
 use quorate_api::grpc::status;
 use quorate_backup_io::ScratchDisk;
 use quorate_history::{ArchivedState, Source};
+use quorate_net::memory::CallMemory;
 use quorate_node::{Pace, Pinned};
 use quorate_proto::recipes::below;
 use quorate_store::tree::View;
@@ -43,7 +44,10 @@ impl Snapshot<'_> {
         }
         let result = match &self.store {
             SnapshotStore::Member(pinned, runtime) => {
-                runtime.block_on(pinned.read(|store, values| step(Source::of(store, values))))
+                // The call has reserved the memory of this thread.
+                let memory = CallMemory::for_member();
+                let read = pinned.read(&memory, |store, values| step(Source::of(store, values)));
+                runtime.block_on(read)
             }
             SnapshotStore::Backup(state) => step(state.source()),
         };

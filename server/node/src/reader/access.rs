@@ -9,10 +9,13 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use quorate_member::{Purged, StateMachine};
-use quorate_net::memory;
-use quorate_net::turns::{response_room, thread_turn, while_room};
+use quorate_net::backpressure::{response_room, while_room};
+use quorate_net::memory::CallMemory;
+use quorate_net::turns::thread_turn;
 use quorate_store::auth::Refusal;
-use quorate_store::{Alarm, CostLimits, Revision, Store, Values};
+use quorate_store::{
+    Alarm, CostLimits, MemoryRefusal, ReadError, Revision, Store, ValueError, Values,
+};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
@@ -149,18 +152,35 @@ impl Reader {
     ///
     /// If `attempt` fails because a value is not in memory, a blocking thread loads the value, and
     /// `attempt` runs again: a failed attempt must have no side effects. A corrupt value is
-    /// repaired from other members first (P6). If it fails because [`memory::cover`] has, it runs
-    /// again once that memory is reserved.
+    /// repaired from other members first (P6). If `attempt` fails with the [`MemoryRefusal::Busy`]
+    /// of [`CallMemory::cover`], it runs again once that memory is reserved.
     ///
     /// # Errors
-    /// Those of `attempt`. A value that is not in memory is no error.
-    pub async fn read<T, E>(
+    /// Those of `attempt`; [`ValueError::NoMemory`]. A value that is not in memory is no error.
+    pub async fn read<T>(
         &self,
-        mut attempt: impl FnMut(&Store, &dyn Values) -> Result<T, E>,
-    ) -> Result<T, E> {
+        memory: &CallMemory<'_>,
+        mut attempt: impl FnMut(&Store, &dyn Values) -> Result<T, ReadError>,
+    ) -> Result<T, ReadError> {
         let began = self.base.process.tracer().map(|tracer| (tracer, Instant::now()));
         let mut waits = Waits::default();
-        let read = poll_fn(|context| self.poll_read(context, &mut waits, &mut attempt)).await;
+        let mut lacks_memory = false;
+        let read = poll_fn(|context| {
+            loop {
+                if lacks_memory {
+                    ready!(memory.poll_room(context)).map_err(ValueError::NoMemory)?;
+                    lacks_memory = false;
+                }
+                let polled = self.poll_read(context, memory, &mut waits, &mut attempt);
+                let Poll::Ready(Err(ReadError::Value(ValueError::NoMemory(MemoryRefusal::Busy)))) =
+                    polled
+                else {
+                    return polled;
+                };
+                lacks_memory = true;
+            }
+        });
+        let read = read.await;
         if let Some((tracer, began)) = began {
             tracer.step("read", began);
         }
@@ -171,45 +191,51 @@ impl Reader {
     ///
     /// # Errors
     /// As [`Self::read`].
-    pub async fn read_in_turn<T, E>(
+    pub async fn read_in_turn<T>(
         &self,
-        mut attempt: impl FnMut(&Store, &dyn Values) -> Result<T, E>,
-    ) -> Result<T, E> {
+        memory: &CallMemory<'_>,
+        mut attempt: impl FnMut(&Store, &dyn Values) -> Result<T, ReadError>,
+    ) -> Result<T, ReadError> {
         thread_turn().await;
         loop {
-            response_room().await;
-            if let Some(result) = while_room(self.read(&mut attempt)).await {
+            response_room(memory).await;
+            if let Some(result) = while_room(memory, self.read(memory, &mut attempt)).await {
                 return result;
             }
         }
     }
 
-    /// [`Self::read`] of the whole state, for a blocking thread that has entered the runtime.
-    pub(crate) fn read_blocking<T, E>(
+    /// [`Self::read`] of the whole state, for a blocking thread that has entered the runtime. What
+    /// it loads is not counted: a call that starts such a thread reserves its memory beforehand.
+    pub(crate) fn read_blocking<T, E: From<ValueError>>(
         &self,
         _thread: &mut Unlocked,
         mut attempt: impl FnMut(&StateMachine, &dyn Values) -> Result<T, E>,
     ) -> Result<T, E> {
+        let memory = CallMemory::for_member();
         let mut waits = Waits::blocking();
-        Handle::current()
-            .block_on(poll_fn(|context| self.poll_machine(context, &mut waits, &mut attempt)))
+        let read = poll_fn(|context| self.poll_machine(context, &memory, &mut waits, &mut attempt));
+        Handle::current().block_on(read)
     }
 
-    /// [`Self::read`] for a task that keeps its state between polls.
-    pub fn poll_read<T, E>(
+    /// [`Self::read`] for a task that keeps its state between polls. It does not wait for memory:
+    /// after [`MemoryRefusal::Busy`], the task calls [`CallMemory::poll_room`], and reads again.
+    pub fn poll_read<T, E: From<ValueError>>(
         &self,
         context: &mut Context<'_>,
+        memory: &CallMemory<'_>,
         waits: &mut Waits,
         mut attempt: impl FnMut(&Store, &dyn Values) -> Result<T, E>,
     ) -> Poll<Result<T, E>> {
-        self.poll_machine(context, waits, |state_machine, values| {
+        self.poll_machine(context, memory, waits, |state_machine, values| {
             attempt(state_machine.store(), values)
         })
     }
 
-    fn poll_machine<T, E>(
+    fn poll_machine<T, E: From<ValueError>>(
         &self,
         context: &mut Context<'_>,
+        memory: &CallMemory<'_>,
         waits: &mut Waits,
         mut attempt: impl FnMut(&StateMachine, &dyn Values) -> Result<T, E>,
     ) -> Poll<Result<T, E>> {
@@ -219,14 +245,10 @@ impl Reader {
                 let _ = ready!(Pin::new(repairing).poll(context));
                 waits.repairing = None;
             }
-            if waits.lacks_memory {
-                ready!(memory::poll_cover(context));
-                waits.lacks_memory = false;
-            }
             if self.base.state.gate.must_wait(context) {
                 return Poll::Pending;
             }
-            let polled = waits.poll(context, &self.base.state, |state_machine, values| {
+            let polled = waits.poll(context, memory, &self.base.state, |state_machine, values| {
                 // Again under the lock: an older state may have replaced this member's since (P2).
                 if self.base.state.gate.is_shut() {
                     return Ok(None);
@@ -244,10 +266,6 @@ impl Reader {
                     Some(tokio::spawn(async move { repairer.repair_value(&corrupt).await }));
                 continue;
             }
-            if result.is_err() && memory::is_short() {
-                waits.lacks_memory = true;
-                continue;
-            }
             waits.repairs.clear();
             return Poll::Ready(result);
         }
@@ -257,9 +275,10 @@ impl Reader {
     pub(crate) async fn intact_value(&self, key: Bytes, revision: Revision) -> Option<Bytes> {
         // Bypass `poll_machine`, which repairs: two members with the same corrupt value would wait
         // for each other.
+        let memory = CallMemory::for_member();
         let mut waits = Waits::default();
         let read = poll_fn(|context| {
-            waits.poll(context, &self.base.state, |state_machine, values| {
+            waits.poll(context, &memory, &self.base.state, |state_machine, values| {
                 let version = state_machine.store().version_written_at(&key, revision);
                 let value = version.map(|version| version.read(&key, values)).transpose();
                 value.map(|value| value.map(|value| Bytes::copy_from_slice(&value)))

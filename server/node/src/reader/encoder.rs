@@ -1,6 +1,7 @@
 //! What the reader needs to know of an API's wire format to read a range.
 
 use bytes::{Bytes, BytesMut};
+use quorate_net::memory::CallMemory;
 use quorate_store::{RangeRows, Revision, Row, ValueError, Values};
 
 /// Writes rows directly from the store to the bytes that are sent.
@@ -9,9 +10,10 @@ pub trait RangeEncoder: Copy + Send + Sync + 'static {
     /// it would be longer than `max_bytes`.
     ///
     /// # Errors
-    /// If a value cannot be read.
+    /// If a value cannot be read, or `memory` cannot cover the response.
     fn response(
         self,
+        memory: &CallMemory<'_>,
         latest: Revision,
         rows: &RangeRows<'_>,
         max_bytes: usize,

@@ -1,6 +1,7 @@
 //! Limits the bytes of keys that a call examines before other requests are served.
 
-use quorate_net::turns::long_read_turn;
+use quorate_net::backpressure::long_read_turn;
+use quorate_net::memory::CallMemory;
 
 /// Bytes of keys that are examined at once; a single key may be longer.
 const STEP_BYTES: usize = 256 << 10;
@@ -24,9 +25,9 @@ impl Pace {
     }
 
     /// Counts a key, after other tasks have run if the step is over.
-    pub async fn wait(&mut self, key: &[u8]) {
+    pub async fn wait(&mut self, memory: &CallMemory<'_>, key: &[u8]) {
         if !self.admit(key) {
-            long_read_turn().await;
+            long_read_turn(memory).await;
             self.step_bytes = key.len().max(MIN_KEY_BYTES);
         }
     }

@@ -9,13 +9,11 @@
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use quorate_net::memory::{self, Purpose, Reservation};
-use quorate_net::turns::{long_read_turn, response_room, while_room};
+use quorate_net::backpressure::{long_read_turn, response_room, while_room};
+use quorate_net::memory::{ALLOWANCE_BYTES, CallMemory, Purpose, Reservation};
 use quorate_planted::test_assert;
 use quorate_store::command::{Range, SortTarget};
-use quorate_store::{
-    Key, KeyRange, ReadError, Refusal, Revision, Row, Store, ValueError, Values, prefetch,
-};
+use quorate_store::{Key, KeyRange, ReadError, Revision, Row, Store, ValueError, Values, prefetch};
 
 use super::access::Reader;
 use super::encoder::RangeEncoder;
@@ -44,6 +42,7 @@ pub struct RangeSummary {
 
 /// The rows of a range that were not read yet.
 pub struct Pages<E> {
+    memory: CallMemory<'static>,
     pinned: Arc<Pinned>,
     range: Range,
     encoder: E,
@@ -72,18 +71,20 @@ impl<E: RangeEncoder> Pages<E> {
     /// Pins the revision, measures the range, and sorts its keys if necessary.
     pub(super) async fn begin(
         reader: &Arc<Reader>,
+        memory: &CallMemory<'_>,
         range: &Range,
         encoder: E,
     ) -> Result<Self, ReadError> {
         let (pinned, latest) = reader.pin(range.revision).await?;
         let mut pages = Self {
+            memory: memory.share(),
             pinned: Arc::new(pinned),
             range: range.clone(),
             encoder,
             summary: RangeSummary::default(),
             rest: Rest::InOrder(range.range.clone()),
             remaining_rows: 0,
-            rest_memory: Reservation::new(Purpose::Work),
+            rest_memory: memory.client().reservation(Purpose::Work),
         };
         pages.summary.latest = latest;
         pages.measure().await?;
@@ -94,8 +95,8 @@ impl<E: RangeEncoder> Pages<E> {
                 // The pivot is a copy of a value.
                 bytes += reader.base.process.config().max_request_bytes;
             }
-            let reserved = memory::reserve_apart(bytes).await;
-            pages.rest_memory = reserved.map_err(|_| ValueError::NoMemory)?;
+            let reserved = memory.reserve_apart(bytes).await;
+            pages.rest_memory = reserved.map_err(ValueError::NoMemory)?;
             // The limit now selects other rows, but as many.
             let pinned = pages.pinned.clone();
             let summary = &mut pages.summary;
@@ -124,14 +125,14 @@ impl<E: RangeEncoder> Pages<E> {
     /// # Errors
     /// If the revision was purged, or a value cannot be read.
     pub async fn next(&mut self, max_rows: u64) -> Result<BytesMut, ReadError> {
-        long_read_turn().await;
+        long_read_turn(&self.memory).await;
         let page = self.read(max_rows).await;
         page.inspect_err(|error| self.pinned.report_abort(error))
     }
 
     /// Waits for a turn like [`Self::next`], for a caller that sends padding instead of a page.
     pub async fn skip(&mut self) {
-        long_read_turn().await;
+        long_read_turn(&self.memory).await;
     }
 
     /// Reads the next page in the turn that the caller has.
@@ -139,15 +140,16 @@ impl<E: RangeEncoder> Pages<E> {
         let max_rows = max_rows.min(self.remaining_rows);
         while !self.is_done() {
             let fill = |store: &Store, values: &dyn Values| self.fill(max_rows, store, values);
-            let Some(filled) = while_room(self.pinned.read(fill)).await else {
-                response_room().await;
+            let read = self.pinned.read(&self.memory, fill);
+            let Some(filled) = while_room(&self.memory, read).await else {
+                response_room(&self.memory).await;
                 continue;
             };
             let Page { bytes, rows, last } = filled?;
             self.remaining_rows -= rows;
             match &mut self.rest {
                 Rest::InOrder(range) => {
-                    if last.len() as u64 > memory::ALLOWANCE_BYTES {
+                    if last.len() as u64 > ALLOWANCE_BYTES {
                         self.rest_memory.charge(last.len() as u64);
                     }
                     *range = range.after(&last);
@@ -158,7 +160,7 @@ impl<E: RangeEncoder> Pages<E> {
                 return Ok(bytes);
             }
             // All keys of this step were deleted or filtered out.
-            long_read_turn().await;
+            long_read_turn(&self.memory).await;
         }
         Ok(BytesMut::new())
     }
@@ -168,8 +170,8 @@ impl<E: RangeEncoder> Pages<E> {
         let capacity = self.summary.bytes.min(PAGE_BYTES).max(row_bytes) + TAIL_BYTES;
         let bytes = capacity as u64;
         // The caller may copy the page once, to put a head before it.
-        let covered = memory::cover(2 * bytes + memory::conversion_bytes(bytes));
-        covered.map_err(|_| ValueError::NoMemory)?;
+        let covered = self.memory.cover(2 * bytes + self.memory.conversion_bytes(bytes));
+        covered.map_err(ValueError::NoMemory)?;
         Ok(BytesMut::with_capacity(capacity))
     }
 
@@ -221,13 +223,13 @@ impl<E: RangeEncoder> Pages<E> {
     }
 
     /// Counts the keys, and the rows and their bytes in the order of the keys.
-    async fn measure(&mut self) -> Result<(), Refusal> {
+    async fn measure(&mut self) -> Result<(), ReadError> {
         let range = &self.range;
         let summary = &mut self.summary;
         let limit = u64::try_from(range.limit).ok().filter(|limit| *limit > 0);
         let mut rest = range.range.clone();
         let revision = self.pinned.revision();
-        let measured = self.pinned.scan(|store| {
+        let measured = self.pinned.scan(&self.memory, |store| {
             // `count` covers the whole range, so keep counting after the limit is reached.
             if range.count_only || summary.more {
                 let (count, uncounted) = store.count_keys(&rest, revision, STEP_KEYS);
@@ -253,7 +255,7 @@ impl<E: RangeEncoder> Pages<E> {
                 summary.bytes += self.encoder.row_len(&Row { key, version });
             }
             let Some(last) = last else { return Ok(false) };
-            memory::charge(2 * last.len() as u64);
+            self.memory.charge(2 * last.len() as u64);
             rest = rest.after(last);
             Ok(true)
         });

@@ -5,7 +5,8 @@
 use std::future::poll_fn;
 use std::sync::Arc;
 
-use quorate_net::turns::long_read_turn;
+use quorate_net::backpressure::long_read_turn;
+use quorate_net::memory::CallMemory;
 use quorate_planted::test_assert;
 use quorate_store::{ReadError, Refusal, Revision, Store, Values};
 
@@ -53,9 +54,10 @@ impl Pinned {
     /// [`Refusal::Compacted`], and those of `attempt`.
     pub async fn read<T, E: Into<ReadError>>(
         &self,
+        memory: &CallMemory<'_>,
         mut attempt: impl FnMut(&Store, &dyn Values) -> Result<T, E>,
     ) -> Result<T, ReadError> {
-        let read = self.reader.read(|store, values| {
+        let read = self.reader.read(memory, |store, values| {
             self.check(store)?;
             attempt(store, values).map_err(Into::into)
         });
@@ -68,9 +70,10 @@ impl Pinned {
     /// As [`Self::read`].
     pub async fn read_in_turn<T, E: Into<ReadError>>(
         &self,
+        memory: &CallMemory<'_>,
         mut attempt: impl FnMut(&Store, &dyn Values) -> Result<T, E>,
     ) -> Result<T, ReadError> {
-        let read = self.reader.read_in_turn(|store, values| {
+        let read = self.reader.read_in_turn(memory, |store, values| {
             self.check(store)?;
             attempt(store, values).map_err(Into::into)
         });
@@ -84,13 +87,19 @@ impl Pinned {
     /// [`Refusal::Compacted`], and those of `step`.
     pub async fn scan(
         &self,
+        memory: &CallMemory<'_>,
         mut step: impl FnMut(&Store) -> Result<bool, Refusal>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ReadError> {
         let mut waits = Waits::default();
-        let mut step = |store: &Store, _: &dyn Values| self.check(store).and_then(|()| step(store));
+        let mut step = |store: &Store, _: &dyn Values| {
+            self.check(store)?;
+            step(store).map_err(ReadError::Refused)
+        };
         // Not `Reader::read`, which would add a span for each step to the request's trace.
-        while poll_fn(|context| self.reader.poll_read(context, &mut waits, &mut step)).await? {
-            long_read_turn().await;
+        while poll_fn(|context| self.reader.poll_read(context, memory, &mut waits, &mut step))
+            .await?
+        {
+            long_read_turn(memory).await;
         }
         Ok(())
     }

@@ -12,10 +12,9 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use quorate_net::memory;
-use quorate_net::turns::{
-    has_response_room, long_read_turn, response_room, thread_turn, while_room,
-};
+use quorate_net::backpressure::{has_response_room, long_read_turn, response_room, while_room};
+use quorate_net::memory::CallMemory;
+use quorate_net::turns::thread_turn;
 use quorate_store::command::{Range, Txn};
 use quorate_store::{
     CostLimits, ReadError, Refusal, Requester, Revision, Row, Store, TxnReply, ValueError, Values,
@@ -63,12 +62,13 @@ impl Reader {
     /// If the client may not read the range, or the revision or a value cannot be read.
     pub async fn range<E: RangeEncoder>(
         self: &Arc<Self>,
+        memory: &CallMemory<'_>,
         requester: &Requester,
         range: &Range,
         limits: RangeLimits,
         encoder: E,
     ) -> Result<RangeOutput<E>, ReadError> {
-        let read = RangeRead { reader: self, requester, range, encoder };
+        let read = RangeRead { reader: self, memory, requester, range, encoder };
         let small = RangeLimits { keys: limits.keys.min(SMALL_KEYS), ..limits };
         match read.within(small, SMALL_BYTES).await? {
             Some(response) => Ok(RangeOutput::Buffered(response)),
@@ -83,14 +83,15 @@ impl Reader {
     /// As [`Self::range`].
     pub async fn pages<E: RangeEncoder>(
         self: &Arc<Self>,
+        memory: &CallMemory<'_>,
         requester: &Requester,
         range: &Range,
         encoder: E,
     ) -> Result<Pages<E>, ReadError> {
         let permit = |store: &Store| store.permit_read(requester, &range.range);
         self.view(permit).await?;
-        long_read_turn().await;
-        Pages::begin(self, range, encoder).await
+        long_read_turn(memory).await;
+        Pages::begin(self, memory, range, encoder).await
     }
 
     /// Executes a transaction that only reads. Also returns the revision that it has read.
@@ -99,6 +100,7 @@ impl Reader {
     /// As [`Self::range`]. The inner error refuses a transaction that is too large.
     pub async fn txn(
         &self,
+        memory: &CallMemory<'_>,
         requester: &Requester,
         txn: &Txn,
     ) -> Result<Result<(Revision, TxnReply), Unavailable>, ReadError> {
@@ -112,24 +114,25 @@ impl Reader {
                 if cost.response_bytes > limits.response_bytes {
                     return Ok(Err(Unavailable::ResponseTooLong(limits.response_bytes)));
                 }
-                let bytes = cost.memory_bytes() + memory::conversion_bytes(cost.response_bytes);
-                memory::cover(bytes).map_err(|_| ValueError::NoMemory)?;
+                let bytes = cost.memory_bytes() + memory.conversion_bytes(cost.response_bytes);
+                memory.cover(bytes).map_err(ValueError::NoMemory)?;
                 Ok(Ok((store.revision(), store.read_txn(txn, values)?)))
             }
         };
         // Most transactions are small, and should not queue behind long reads.
         let limits = self.cost_limits();
         let small = CostLimits { response_bytes: SMALL_BYTES as u64, ..limits };
-        let result = self.read(within(small)).await?;
+        let result = self.read(memory, within(small)).await?;
         if !matches!(result, Err(Unavailable::ResponseTooLong(_))) {
             return Ok(result);
         }
-        self.read_in_turn(within(limits)).await
+        self.read_in_turn(memory, within(limits)).await
     }
 }
 
 struct RangeRead<'a, E> {
     reader: &'a Arc<Reader>,
+    memory: &'a CallMemory<'a>,
     requester: &'a Requester,
     range: &'a Range,
     encoder: E,
@@ -146,13 +149,13 @@ impl<E: RangeEncoder> RangeRead<'_, E> {
     ) -> Result<Option<Bytes>, ReadError> {
         let keys = limits.keys;
         let bytes = limits.bytes.min(max_bytes);
-        let read = self.reader.read(|store, values| {
+        let read = self.reader.read(self.memory, |store, values| {
             store.permit_read(self.requester, &self.range.range)?;
             let Some(rows) = store.range_within(self.range, values, keys, bytes)? else {
                 return Ok(None);
             };
             let max = if rows.rows.len() > 1 { bytes } else { max_bytes };
-            let response = self.encoder.response(store.revision(), &rows, max, values);
+            let response = self.encoder.response(self.memory, store.revision(), &rows, max, values);
             // After a miss, request all values together instead of one per retry.
             let prefetch = |row: &Row<'_>| row.version.prefetch(values);
             Ok(response.inspect_err(|_| rows.rows.iter().for_each(prefetch))?)
@@ -164,13 +167,13 @@ impl<E: RangeEncoder> RangeRead<'_, E> {
     async fn with_room(&self, limits: RangeLimits) -> Result<Option<Bytes>, ReadError> {
         loop {
             // A small response needs no room, even if the range has many keys (CALLS-2).
-            if !has_response_room()
+            if !has_response_room(self.memory)
                 && let Some(response) = self.within(limits, SMALL_BYTES).await?
             {
                 return Ok(Some(response));
             }
-            response_room().await;
-            if let Some(result) = while_room(self.within(limits, usize::MAX)).await {
+            response_room(self.memory).await;
+            if let Some(result) = while_room(self.memory, self.within(limits, usize::MAX)).await {
                 return result;
             }
         }
@@ -197,7 +200,7 @@ impl<E: RangeEncoder> RangeRead<'_, E> {
 
     /// Reads the first page before the response begins, while an error can still be retried.
     async fn first_page(&self) -> Result<RangeOutput<E>, ReadError> {
-        let mut pages = Pages::begin(self.reader, self.range, self.encoder).await?;
+        let mut pages = Pages::begin(self.reader, self.memory, self.range, self.encoder).await?;
         let first = pages.read(u64::MAX).await?;
         Ok(RangeOutput::Paged(first, Box::new(pages)))
     }

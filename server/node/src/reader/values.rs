@@ -8,8 +8,8 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use quorate_member::StateMachine;
-use quorate_net::memory;
-use quorate_store::{BytesError, CorruptValue, Key, Revision, ValueAt, Values};
+use quorate_net::memory::CallMemory;
+use quorate_store::{BytesError, CorruptValue, Key, Revision, ValueAt, ValueError, Values};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -50,8 +50,6 @@ pub struct Waits {
     /// The spans that `fetching` loads.
     cold: Vec<ValueAt>,
     fetching: Option<Load>,
-    /// The last attempt has failed for lack of memory.
-    pub(super) lacks_memory: bool,
     /// Fetches a corrupt value from other members.
     pub(super) repairing: Option<JoinHandle<bool>>,
     /// The key and revision of each value whose repair this read has started (VALUE-2).
@@ -67,9 +65,10 @@ impl Waits {
         Self { may_block: true, ..Self::default() }
     }
 
-    pub(super) fn poll<T, E>(
+    pub(super) fn poll<T, E: From<ValueError>>(
         &mut self,
         context: &mut Context<'_>,
+        memory: &CallMemory<'_>,
         state: &State,
         mut attempt: impl FnMut(&StateMachine, &dyn Values) -> Result<T, E>,
     ) -> Poll<Done<T, E>> {
@@ -89,9 +88,13 @@ impl Waits {
                 (result, values.take_cold(), values.take_corrupt())
             };
             // A failure with nothing to load is a real error, and retrying would not help.
-            if result.is_ok() || cold.is_empty() || !self.reserve_for(&cold) {
+            if result.is_ok() || cold.is_empty() {
                 self.fetched.clear();
                 return Poll::Ready((result, corrupt));
+            }
+            if let Err(refusal) = memory.cover_loaded(self.bytes_with(&cold)) {
+                self.fetched.clear();
+                return Poll::Ready((Err(ValueError::NoMemory(refusal).into()), corrupt));
             }
             if self.may_block {
                 let values = state.segments.fetch(&cold);
@@ -105,10 +108,10 @@ impl Waits {
         }
     }
 
-    /// Whether there is memory to load these spans, too.
-    fn reserve_for(&self, cold: &[ValueAt]) -> bool {
+    /// The memory of the loaded values, once these spans are loaded, too.
+    fn bytes_with(&self, cold: &[ValueAt]) -> u64 {
         let spans = self.fetched.keys().chain(cold);
-        memory::cover_loaded(spans.map(|span| SPAN_BYTES + u64::from(span.len)).sum()).is_ok()
+        spans.map(|span| SPAN_BYTES + u64::from(span.len)).sum()
     }
 }
 
@@ -140,6 +143,22 @@ mod tests {
     use super::*;
     use crate::disk::{FsDisk, LogQueue};
 
+    #[derive(Debug, PartialEq)]
+    enum Failure {
+        Bytes(BytesError),
+        Value(ValueError),
+    }
+
+    impl From<ValueError> for Failure {
+        fn from(error: ValueError) -> Self {
+            Self::Value(error)
+        }
+    }
+
+    fn read_len(values: &dyn Values, span: &ValueAt) -> Result<usize, Failure> {
+        values.read(span).map(|bytes| bytes.len()).map_err(Failure::Bytes)
+    }
+
     /// A sparse segment without data: pages that were never read are not in memory.
     fn cold() -> (tempfile::TempDir, State) {
         let directory = tempfile::tempdir().unwrap();
@@ -156,18 +175,14 @@ mod tests {
     }
 
     /// Reads these spans. Returns their total length and the number of attempts.
-    fn read(state: &State, spans: &[ValueAt]) -> (Result<usize, BytesError>, usize) {
+    fn read(state: &State, spans: &[ValueAt]) -> (Result<usize, Failure>, usize) {
         let mut tries = 0;
         let mut waits = Waits::default();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
         let reading = poll_fn(|context| {
-            waits.poll(context, state, |_, values| {
+            waits.poll(context, &CallMemory::for_member(), state, |_, values| {
                 tries += 1;
-                let lens = spans
-                    .iter()
-                    .map(|span| Ok(values.read(span)?.len()))
-                    .collect::<Result<Vec<_>, _>>();
-                Ok(lens?.into_iter().sum())
+                spans.iter().map(|span| read_len(values, span)).sum()
             })
         });
         let (result, _) = runtime.unwrap().block_on(reading);
@@ -182,7 +197,7 @@ mod tests {
         let (result, tries) = read(&state, &[at(0, 10), at(far, 20), at(far, 20)]);
         assert_eq!((result, tries), (Ok(50), 3));
         let (result, tries) = read(&state, &[at(1 << 20, 1)]);
-        assert_eq!((result, tries), (Err(BytesError::Missing), 1));
+        assert_eq!((result, tries), (Err(Failure::Bytes(BytesError::Missing)), 1));
     }
 
     #[test]
@@ -192,9 +207,9 @@ mod tests {
         let mut tries = 0;
         let mut waits = Waits::default();
         let reading = poll_fn(|context| {
-            waits.poll(context, &state, |_, values| {
+            waits.poll(context, &CallMemory::for_member(), &state, |_, values| {
                 tries += 1;
-                let read = spans.iter().try_for_each(|at| values.read(at).map(drop));
+                let read = spans.iter().try_for_each(|at| read_len(values, at).map(drop));
                 read.inspect_err(|_| spans.iter().for_each(|at| values.prefetch(at)))
             })
         });
@@ -210,7 +225,9 @@ mod tests {
         let hung = permits.acquire_many(permits.available_permits() as u32).await;
         let mut reads: Vec<_> = (0..1_000).map(|_| Waits::default()).collect();
         let poll = |waits: &mut Waits, context: &mut Context<'_>| {
-            waits.poll(context, &state, |_, values| values.read(&at(0, 10)).map(drop))
+            waits.poll(context, &CallMemory::for_member(), &state, |_, values| {
+                read_len(values, &at(0, 10)).map(drop)
+            })
         };
         // A read that had got a thread would bring the page into memory for the later ones.
         for waits in &mut reads {

@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 
 use quorate_model::Model;
-use quorate_store::{Auth, Requester, ValueError};
+use quorate_store::{Auth, MemoryRefusal, Requester, ValueError};
 use quorate_stream::{
     Content, Create, CreateError, Event, EventSource, NO_WATCHER, Output, Request, Response,
-    Shortage,
 };
 
 use super::plan::WatchStats;
@@ -196,7 +195,7 @@ impl<'a> Connection<'a> {
             Err(CreateError::Forbidden(_)) => !may_read || options.range.is_empty(),
             Err(CreateError::EmptyRange) => options.range.is_empty(),
             Err(CreateError::DuplicateId) => is_duplicate,
-            Err(CreateError::NoMemory) => false,
+            Err(CreateError::NoMemory(_)) => false,
             Ok(id) => {
                 let is_valid = options.start_revision >= 0 && !options.range.is_empty();
                 let has_id = [0, id].contains(&options.watch_id) && !watchers.contains_key(&id);
@@ -322,20 +321,20 @@ impl Output for Connection<'_> {
         1
     }
 
-    fn reserve(&mut self, bytes: u64) -> Result<(), Shortage> {
+    fn reserve(&mut self, bytes: u64) -> Result<(), MemoryRefusal> {
         let memory = &mut self.checker.memory;
         if bytes > memory.limit {
-            return Err(Shortage::Permanent);
+            return Err(MemoryRefusal::TooLarge { bytes, limit_bytes: memory.limit });
         }
         if bytes > memory.granted {
             memory.wanted = bytes;
-            return Err(Shortage::Temporary);
+            return Err(MemoryRefusal::Busy);
         }
         Ok(())
     }
 
     fn encode(&mut self, source: EventSource<'_>, batch_bytes: u64) -> Result<Event, ValueError> {
-        self.reserve(batch_bytes + 1).map_err(|_| ValueError::NoMemory)?;
+        self.reserve(batch_bytes + 1)?;
         let (key, revision) = (&source.change.key, source.change.revision);
         let is_put = source.store.version_at(key, revision).is_some();
         let is_wanted = self.checker.watchers.values().any(|watcher| {
@@ -389,7 +388,7 @@ impl Output for Connection<'_> {
                 self.stats.denied += 1;
             }
             Content::Compacted(revision) => self.compacted(id, revision),
-            Content::TooLarge { revision } => self.too_large(id, revision.get()),
+            Content::TooLarge { revision, .. } => self.too_large(id, revision.get()),
         }
         self.checker.buffered_bytes += self.response_bytes(response);
     }

@@ -214,7 +214,7 @@ impl KeyClient {
             state.note(format_args!("{line}"));
         }
         let memory = &mut self.checker.memory;
-        if stepped == Err(ValueError::NoMemory) {
+        if matches!(stepped, Err(ValueError::NoMemory(_))) {
             state.stats.memory_waits += 1;
             memory.granted = memory.wanted;
             self.phase = Phase::Polls;

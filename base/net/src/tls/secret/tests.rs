@@ -24,6 +24,7 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use super::*;
 use crate::limits::Role;
+use crate::memory::CallMemory;
 use crate::tls::{ClientCertificate, ProvedSecret, Settings, Stream, Tls, Transport, dial};
 use crate::{CallResponse, Counters, Handler, ListenUrl, Listener, Parsed, Port, Url};
 
@@ -38,9 +39,14 @@ struct Peer;
 
 impl Handler for Peer {
     type Method = ();
+    type Admitted = ();
     type FastRequest = ();
 
-    fn respond(&self, mut request: Request<Body>) -> impl Future<Output = Response<Body>> + Send {
+    fn respond(
+        &self,
+        _: &CallMemory<'_>,
+        mut request: Request<Body>,
+    ) -> impl Future<Output = Response<Body>> + Send {
         let response = if request.uri().path() == "/link" {
             let upgrade = hyper::upgrade::on(&mut request);
             tokio::spawn(async move {
@@ -59,14 +65,17 @@ impl Handler for Peer {
         None
     }
 
-    fn call(
-        self: &Arc<Self>,
+    fn admit(
+        &self,
         (): (),
         _: &quorate_http2::Request,
         _: Option<&ClientCertificate>,
-        _: Bytes,
-    ) -> impl Future<Output = CallResponse> + Send + use<> {
-        std::future::pending()
+    ) -> Result<(), Box<Response<Body>>> {
+        Ok(())
+    }
+
+    async fn call(&self, _: &CallMemory<'_>, _: (), (): (), _: Bytes) -> CallResponse {
+        std::future::pending().await
     }
 
     fn parse_fast(&self, _: &[u8]) -> Parsed<()> {
@@ -75,6 +84,7 @@ impl Handler for Peer {
 
     async fn respond_fast(
         &self,
+        _: &CallMemory<'_>,
         (): (),
         _: Option<&ClientCertificate>,
         _: impl Fn() -> bool + Send,

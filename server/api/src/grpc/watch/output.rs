@@ -6,13 +6,13 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use quorate_auth::{Caller, Identities};
-use quorate_net::memory::{self, ALLOWANCE_BYTES, Purpose, Reservation, Room};
+use quorate_net::memory::{self, ALLOWANCE_BYTES, CallMemory, Purpose, Reservation, Room};
 use quorate_node::IdentifyError;
 use quorate_node::metrics::{Call, Metrics};
 use quorate_proto::etcdserverpb::{ResponseHeader, WatchResponse};
 use quorate_store::auth::Refusal;
 use quorate_store::{Auth, Requester, Revision, ValueError};
-use quorate_stream::{Content, CreateError, Event, EventSource, Hubs, Output, Response, Shortage};
+use quorate_stream::{Content, CreateError, Event, EventSource, Hubs, Output, Response};
 use tonic::Status;
 
 use crate::grpc::event::{EventCache, EventLayout};
@@ -53,8 +53,6 @@ pub(super) struct Outgoing {
     failure: Option<Status>,
     /// The memory of the events, from their encoding until they are taken.
     pub(super) room: Room,
-    /// Why the last reservation has failed.
-    refusal: memory::Refusal,
     watchers: Reservation,
     /// Whether the gateway converts the messages to JSON.
     is_converted: bool,
@@ -88,7 +86,7 @@ impl Encoder<'_> {
             Content::Refused(error) => {
                 head.created = true;
                 head.canceled = true;
-                head.cancel_reason = reason(error, self.out.refusal);
+                head.cancel_reason = reason(error);
             }
             Content::Canceled | Content::TooLarge { .. } => head.canceled = true,
             Content::Denied => {
@@ -109,26 +107,25 @@ impl Output for Encoder<'_> {
         self.identities.of(self.caller, auth)
     }
 
-    fn reserve_watchers(&mut self, bytes: usize) -> bool {
+    fn reserve_watchers(&mut self, bytes: usize) -> Result<(), memory::Refusal> {
         // In steps, so that most watchers take no lock.
         let bytes = bytes as u64 / ALLOWANCE_BYTES * ALLOWANCE_BYTES;
-        let resized = self.out.watchers.try_resize(bytes);
-        resized.inspect_err(|refusal| self.out.refusal = *refusal).is_ok()
+        self.out.watchers.try_resize(bytes)
     }
 
     fn memory_bytes(&self, source: EventSource<'_>) -> u64 {
         self.out.memory_bytes(EventLayout::of(source).len())
     }
 
-    fn reserve(&mut self, bytes: u64) -> Result<(), Shortage> {
-        self.out.reserve(bytes)
+    fn reserve(&mut self, bytes: u64) -> Result<(), memory::Refusal> {
+        self.out.room.cover(bytes)
     }
 
     fn encode(&mut self, source: EventSource<'_>, batch_bytes: u64) -> Result<Event, ValueError> {
         let mut memory_bytes = 0;
         let bytes = self.cache.event(source, self.hubs.pause_count(), |len| {
             memory_bytes = self.out.memory_bytes(len);
-            self.out.reserve(batch_bytes + memory_bytes).map_err(|_| ValueError::NoMemory)
+            self.out.room.cover(batch_bytes + memory_bytes).map_err(ValueError::NoMemory)
         })?;
         Ok(Event { bytes, memory_bytes })
     }
@@ -139,8 +136,8 @@ impl Output for Encoder<'_> {
     }
 
     fn send(&mut self, response: Response<'_>) {
-        if let Content::TooLarge { revision } = response.content {
-            self.out.failure.get_or_insert(too_large(revision, self.out.refusal));
+        if let Content::TooLarge { revision, refusal } = response.content {
+            self.out.failure.get_or_insert(too_large(revision, refusal));
         }
         let (head, events) = self.split(response);
         self.out.add(&head, events);
@@ -152,17 +149,16 @@ impl Output for Encoder<'_> {
 }
 
 impl Outgoing {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(memory: &CallMemory<'_>) -> Self {
         Self {
             chunks: VecDeque::new(),
             buffer: BytesMut::new(),
             bytes: 0,
             added: Counts::default(),
             failure: None,
-            room: Room::default(),
-            refusal: memory::Refusal::Busy,
-            watchers: Reservation::new(Purpose::Resident),
-            is_converted: memory::conversion_bytes(1) > 0,
+            room: Room::new(memory.client()),
+            watchers: memory.client().reservation(Purpose::Resident),
+            is_converted: memory.is_converted(),
         }
     }
 
@@ -172,31 +168,25 @@ impl Outgoing {
         let bytes = len as u64;
         if self.is_converted {
             // The gateway joins the chunks of a message, and then writes its text.
-            return EVENT_BYTES + 2 * bytes + memory::conversion_bytes(bytes);
+            return EVENT_BYTES + 2 * bytes + memory::json_bytes(bytes);
         }
         // The allocator rounds up.
         EVENT_BYTES + bytes + bytes / 8
     }
 
-    #[inline]
-    fn reserve(&mut self, bytes: u64) -> Result<(), Shortage> {
-        self.room.cover(bytes).map_err(|refusal| {
-            self.refusal = refusal;
-            match refusal {
-                memory::Refusal::Busy => Shortage::Temporary,
-                memory::Refusal::TooLarge { .. } => Shortage::Permanent,
-            }
-        })
-    }
-
     /// Gives back the memory of what was taken, which has `taken_bytes`. The stream keeps events of
     /// `event_bytes` for its next step.
-    pub(super) fn release(&mut self, taken_bytes: usize, event_bytes: u64) {
+    pub(super) fn release(
+        &mut self,
+        memory: &CallMemory<'_>,
+        taken_bytes: usize,
+        event_bytes: u64,
+    ) {
         let bytes = self.room.bytes();
         if self.is_empty() {
             if self.is_converted && taken_bytes > 0 {
                 // The call keeps it until the text is written.
-                memory::charge(bytes.saturating_sub(event_bytes));
+                memory.charge(bytes.saturating_sub(event_bytes));
             }
             self.room.reservation().shrink(event_bytes);
         } else if !self.is_converted {
@@ -297,7 +287,7 @@ impl Outgoing {
 }
 
 /// etcd's `cancel_reason` for a watcher that was not created.
-fn reason(error: &CreateError, refusal: memory::Refusal) -> String {
+fn reason(error: &CreateError) -> String {
     match error {
         CreateError::NegativeRevision => status::COMPACTED.into(),
         CreateError::InvalidToken => {
@@ -306,7 +296,7 @@ fn reason(error: &CreateError, refusal: memory::Refusal) -> String {
         CreateError::Forbidden(refusal) => status::go_error_text(&status::refused(refusal.clone())),
         CreateError::EmptyRange => "mvcc: watcher range is empty".into(),
         CreateError::DuplicateId => "mvcc: duplicate watch ID provided on the WatchStream".into(),
-        CreateError::NoMemory => status::go_error_text(&status::no_memory(refusal)),
+        CreateError::NoMemory(refusal) => status::go_error_text(&status::no_memory(*refusal)),
     }
 }
 
@@ -378,7 +368,7 @@ mod tests {
             .zip(1..)
             .map(|(len, number)| event(number, *len))
             .unzip();
-        let mut out = Outgoing::new();
+        let mut out = Outgoing::new(&CallMemory::for_member());
         let created = WatchResponse {
             header: Some(header()),
             watch_id: -1,

@@ -13,12 +13,13 @@ use hyper::body::{Body as HttpBody, Frame};
 use quorate_auth::Caller;
 use quorate_metrics::Open;
 use quorate_net::PacedWaker;
+use quorate_net::memory::CallMemory;
 use quorate_node::Waits;
 use quorate_node::metrics::{Call, Metrics};
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
-use quorate_store::{KeyRange, ReadError, Revision, ValueError};
+use quorate_store::{KeyRange, MemoryRefusal, ReadError, Revision, ValueError};
 use quorate_stream::{Create, Next, Request, WatchLimits, WatchStream};
 use tokio::time::{Instant, Interval, MissedTickBehavior, timeout};
 use tonic::Status;
@@ -35,6 +36,7 @@ type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 /// Response body of a Watch call.
 pub(in crate::grpc) struct WatchBody {
     api: Api,
+    memory: CallMemory<'static>,
     stream: WatchStream,
     /// For events.
     waker: PacedWaker,
@@ -51,7 +53,7 @@ pub(in crate::grpc) struct WatchBody {
     /// Pending reads of values that are not in memory.
     waits: Waits,
     out: Outgoing,
-    /// The last step has failed for lack of memory for events.
+    /// The last step has failed for lack of memory: for events, or for values from the disk.
     lacks_memory: bool,
     /// Status that ends the call after all ready responses are sent.
     end: Option<Status>,
@@ -61,6 +63,7 @@ pub(in crate::grpc) struct WatchBody {
 impl WatchBody {
     pub(super) fn new(
         api: Api,
+        memory: &CallMemory<'_>,
         call: Call<Arc<Metrics>>,
         caller: Caller,
         requests: Messages<WatchRequest>,
@@ -72,6 +75,7 @@ impl WatchBody {
             stream: WatchStream::new(hubs, limits, quorate_net::connection_id()),
             _open: api.node.metrics().watch_streams.open(),
             api,
+            memory: memory.share(),
             waker: PacedWaker::default(),
             call: Some(call),
             caller,
@@ -80,7 +84,7 @@ impl WatchBody {
             ticker: None,
             read_index: None,
             waits: Waits::default(),
-            out: Outgoing::new(),
+            out: Outgoing::new(memory),
             lacks_memory: false,
             end: None,
         }
@@ -151,23 +155,26 @@ impl WatchBody {
 
     fn step(&mut self, context: &mut Context<'_>) -> Result<Next, Status> {
         if self.lacks_memory {
+            // A refusal of this wait is no error: a watcher has no deadline, and only falls behind.
             if self.out.room.poll_wait(context, 0).is_pending() {
                 return Ok(Next::Wait);
             }
-            // A watcher has no deadline: it only falls behind.
-            self.out.room.retry();
+            let Poll::Ready(granted) = self.memory.poll_room(context) else {
+                return Ok(Next::Wait);
+            };
+            granted.map_err(status::no_memory)?;
             self.lacks_memory = false;
         }
         let mut encoder = Encoder::new(&self.api, &self.caller, &mut self.out);
         let reader = self.api.node.reader();
         let waker = self.waker.get(context);
-        let stepped = reader.poll_read(context, &mut self.waits, |store, values| {
+        let stepped = reader.poll_read(context, &self.memory, &mut self.waits, |store, values| {
             Ok(self.stream.step(store, values, waker, &mut encoder)?)
         });
         self.out.check()?;
         match stepped {
             Poll::Ready(Ok(next)) => Ok(next),
-            Poll::Ready(Err(ReadError::Value(ValueError::NoMemory))) => {
+            Poll::Ready(Err(ReadError::Value(ValueError::NoMemory(MemoryRefusal::Busy)))) => {
                 self.lacks_memory = true;
                 Ok(Next::Step)
             }
@@ -217,7 +224,8 @@ impl HttpBody for WatchBody {
         }
         let chunk = this.out.take();
         if this.out.room.bytes() > 0 {
-            this.out.release(chunk.as_ref().map_or(0, Bytes::len), this.stream.event_bytes());
+            let taken_bytes = chunk.as_ref().map_or(0, Bytes::len);
+            this.out.release(&this.memory, taken_bytes, this.stream.event_bytes());
         }
         if let Some(chunk) = chunk {
             if let Some(call) = &this.call {

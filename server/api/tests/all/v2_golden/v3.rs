@@ -1,6 +1,7 @@
 //! The v3 client: proposes commands to the node, and reads its store.
 
 use bytes::Bytes;
+use quorate_net::memory::CallMemory;
 use quorate_node::Node;
 use quorate_store::command::{Blob, DeleteRange, Op, Operation, Put, Range, Txn};
 use quorate_store::{
@@ -65,9 +66,9 @@ fn txn(request: &str) -> Txn {
 
 /// The log of a test is in memory, so reading its values does not fail.
 async fn print(node: &Node, text: impl Fn(&Store, &dyn Values) -> String) -> String {
-    let read = node.reader().read(|store, values| Ok::<_, !>(text(store, values)));
-    let Ok(text) = read.await;
-    text
+    let memory = CallMemory::for_member();
+    let read = node.reader().read(&memory, |store, values| Ok(text(store, values)));
+    read.await.expect("the attempt does not fail")
 }
 
 fn get(store: &Store, values: &dyn Values, request: &str) -> String {

@@ -10,6 +10,7 @@ use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use prost::Message;
 use quorate_api::grpc::Api;
+use quorate_net::memory::CallMemory;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::{
     CompactionRequest, RangeRequest, RangeResponse, request_op::Request as Op,
@@ -76,7 +77,7 @@ fn call(request: &RangeRequest) -> Request<Body> {
 
 /// The body of a response, its trailers, and its number of pieces.
 async fn read_range(services: &Api, request: &RangeRequest) -> (Bytes, HeaderMap, usize) {
-    let response = services.respond(call(request)).await;
+    let response = services.respond(&CallMemory::for_member(), call(request)).await;
     assert!(!response.headers().contains_key("grpc-status"), "{response:?}");
     let mut body = response.into_body();
     let (mut bytes, mut pieces) = (BytesMut::new(), 0);
@@ -189,7 +190,8 @@ fn writes_between_pieces_are_applied_but_not_listed() {
     block_on(async {
         let (member, mut client, _) = filled().await;
         let (expected, ..) = read_range(&services(&member, usize::MAX, usize::MAX), &all()).await;
-        let response = services(&member, 10, 10).respond(call(&all())).await;
+        let response =
+            services(&member, 10, 10).respond(&CallMemory::for_member(), call(&all())).await;
         let mut body = response.into_body();
         let (mut bytes, mut number) = (BytesMut::new(), 0);
         while let Some(frame) = body.frame().await {
@@ -209,7 +211,7 @@ fn writes_between_pieces_are_applied_but_not_listed() {
 
 /// Starts a range, takes its first piece, and then overwrites and compacts keys that it needs.
 async fn overtaken(member: &Member, request: &RangeRequest, physical: bool) -> (Bytes, HeaderMap) {
-    let response = services(member, 10, 10).respond(call(request)).await;
+    let response = services(member, 10, 10).respond(&CallMemory::for_member(), call(request)).await;
     let mut body = response.into_body();
     let first = body.frame().await.expect("a frame").expect("a piece");
     let mut client = KvClient::new(member.channel().await);
@@ -261,7 +263,8 @@ fn a_range_that_is_overtaken_by_a_compaction_is_complete_or_fails_as_compacted()
             assert!(RangeResponse::decode(message).is_ok());
         }
         let past = RangeRequest { revision, ..all() };
-        let response = services(&member, 10, 10).respond(call(&past)).await;
+        let response =
+            services(&member, 10, 10).respond(&CallMemory::for_member(), call(&past)).await;
         let status = tonic::Status::from_header_map(response.headers()).expect("refused");
         assert_eq!(status.code(), Code::OutOfRange);
         member.stop().await;
@@ -277,7 +280,8 @@ fn compaction_before_the_first_piece_retries_the_range() {
             let now = member.node.reader().revision().to_wire();
             let requested = if is_again { 0 } else { now };
             let request = RangeRequest { revision: requested, ..all() };
-            let mut calling = pin!(in_pieces.respond(call(&request)));
+            let memory = CallMemory::for_member();
+            let mut calling = pin!(in_pieces.respond(&memory, call(&request)));
             // It pauses after the first measured keys.
             let poll = std::future::poll_fn(|context| Poll::Ready(calling.as_mut().poll(context)));
             assert!(poll.await.is_pending());

@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use quorate_api::grpc;
 use quorate_daemon::config::Config;
+use quorate_net::memory::CallMemory;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::watch_client::WatchClient;
@@ -233,7 +234,8 @@ fn unknown_method_is_unimplemented() {
             ),
         ] {
             let request = axum::http::Request::post(path).body(axum::body::Body::empty());
-            let response = services.respond(request.expect("a request")).await;
+            let response =
+                services.respond(&CallMemory::for_member(), request.expect("a request")).await;
             let status = tonic::Status::from_header_map(response.headers()).expect("a status");
             assert_eq!((status.code(), status.message()), (tonic::Code::Unimplemented, text));
         }

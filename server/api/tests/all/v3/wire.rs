@@ -11,6 +11,7 @@ use bytes::{Buf, BufMut, Bytes};
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor};
 use quorate_api::grpc::Api;
+use quorate_net::memory::CallMemory;
 use tonic::client::Grpc;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::codegen::http::uri::PathAndQuery;
@@ -178,6 +179,6 @@ where
 
     fn call(&mut self, request: http::Request<B>) -> Self::Future {
         let (api, request) = (self.0.clone(), request.map(Body::new));
-        Box::pin(async move { Ok(api.respond(request).await) })
+        Box::pin(async move { Ok(api.respond(&CallMemory::for_member(), request).await) })
     }
 }
