@@ -17,15 +17,29 @@ pub enum Owner {
 }
 
 impl Owner {
+    /// The lowest in their order.
+    pub(crate) const FIRST: Self = Self::Anyone;
+
     /// How many bytes of `capacity` it may hold.
     pub fn share(&self, capacity: u64) -> u64 {
         if planted!(UserTakesAllMemory) {
             return capacity;
         }
+        let (numerator, denominator) = self.fraction();
+        capacity / denominator * numerator
+    }
+
+    /// The lowest capacity of which it may hold `bytes`.
+    pub(crate) fn min_capacity(&self, bytes: u64) -> u64 {
+        let (numerator, denominator) = self.fraction();
+        bytes.div_ceil(numerator).saturating_mul(denominator)
+    }
+
+    fn fraction(&self) -> (u64, u64) {
         match self {
-            Self::Anyone => capacity,
-            Self::Unauthenticated => capacity / 8,
-            Self::User(_) => capacity / 4 * 3,
+            Self::Anyone => (1, 1),
+            Self::Unauthenticated => (1, 8),
+            Self::User(_) => (3, 4),
         }
     }
 }
@@ -92,10 +106,6 @@ pub enum Refusal {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Balance {
     by_purpose: [u64; Purpose::ALL.len()],
-    /// When a hold last did not fit into the limit of this balance.
-    pub(crate) short_at_ms: Option<u64>,
-    /// Whether a waiting call has its turn, so that no later work may pass it.
-    pub(crate) is_blocked: bool,
 }
 
 impl Balance {
@@ -107,9 +117,20 @@ impl Balance {
         self.by_purpose[purpose as usize]
     }
 
-    pub(crate) fn replace(&mut self, purpose: Purpose, old_bytes: u64, new_bytes: u64) {
-        let bytes = &mut self.by_purpose[purpose as usize];
-        *bytes = *bytes - old_bytes + new_bytes;
+    pub(crate) fn add(&mut self, purpose: Purpose, bytes: u64) {
+        self.by_purpose[purpose as usize] += bytes;
+    }
+
+    pub(crate) fn remove(&mut self, purpose: Purpose, bytes: u64) {
+        self.by_purpose[purpose as usize] -= bytes;
+    }
+
+    /// How many more bytes of work fit into `share`.
+    pub(crate) fn room(&self, share: u64) -> u64 {
+        if planted!(GrantsBeyondCapacity) {
+            return u64::MAX;
+        }
+        share.saturating_sub(self.total())
     }
 
     /// Whether `bytes` more fit into `share`.

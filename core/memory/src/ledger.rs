@@ -1,38 +1,22 @@
-//! The holds, and the calls that wait for one.
+//! The holds, and the decisions about them.
+//!
+//! A hold changes only in [`Ledger::update`], which takes it out of all sums and indexes before,
+//! and puts it back afterwards. Decisions read those, and never walk the holds (MEMORY-5).
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
-use core::cmp::Reverse;
 
 use quorate_planted::planted;
 
-use crate::account::{Balance, Owner, Purpose, Refusal};
+use crate::account::{Owner, Purpose, Refusal};
+use crate::hold::{Claim, Hold, HoldId, SharedBuffer, Waiter};
+use crate::owners::Accounts;
+use crate::steps;
+use crate::timers::Timers;
+use crate::totals::Totals;
 
 /// How long a waiting call keeps later ones back, in milliseconds.
 pub const TURN_MS: u64 = 250;
-/// How long a hold may wait for its client while others lack memory, in milliseconds. It gets one
-/// more for each [`STALL_BYTES_PER_MS`] of its size.
-pub const STALL_MS: u64 = 5_000;
-const STALL_BYTES_PER_MS: u64 = 16 << 10;
-/// Memory counts as short for this long after a hold did not fit, in milliseconds.
-const SHORTAGE_MS: u64 = 1_000;
-/// Disconnecting a client that holds less would not help, in bytes.
-const MIN_REVOKED_BYTES: u64 = 64 << 10;
-
-/// Identifies a hold. Later holds have higher ids.
-#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub struct HoldId(u64);
-
-/// The memory for which a call is willing to wait.
-#[derive(Clone, Copy, Debug)]
-pub struct Claim {
-    /// Its size.
-    pub bytes: u64,
-    /// What the call keeps in other holds while it waits.
-    pub held_bytes: u64,
-    /// When the call is refused.
-    pub deadline_ms: u64,
-}
 
 /// What the owner of a [`Ledger`] must do.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -48,87 +32,58 @@ pub enum Event {
 /// All holds of a member. See the [crate].
 #[derive(Debug)]
 pub struct Ledger {
-    capacity: u64,
-    pool: Balance,
-    accounts: BTreeMap<Owner, Account>,
     holds: BTreeMap<HoldId, Hold>,
+    pool: Totals,
+    accounts: Accounts,
+    timers: Timers,
+    /// Whether a call has its turn but exceeds the pool, so that no later work may pass it.
+    is_blocked: bool,
     last_id: u64,
-    waiting_count: usize,
+    /// The time of the last operation that has one.
+    now_ms: u64,
     events: Vec<Event>,
-}
-
-/// The holds of one owner. It exists while there is one.
-#[derive(Debug, Default)]
-struct Account {
-    balance: Balance,
-    hold_count: usize,
-    /// In the order of their arrival.
-    waiters: VecDeque<Waiter>,
-}
-
-#[derive(Debug)]
-struct Hold {
-    owner: Owner,
-    client: u64,
-    purpose: Purpose,
-    bytes: u64,
-    /// Since when only its client can end it, by sending or by reading.
-    awaits_client_since_ms: Option<u64>,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Waiter {
-    id: HoldId,
-    claim: Claim,
-    since_ms: u64,
-}
-
-/// What one client holds.
-#[derive(Default)]
-struct ClientUse {
-    bytes: u64,
-    output_bytes: u64,
-    is_overdue: bool,
 }
 
 impl Ledger {
     /// An account of `capacity` bytes without holds.
     pub fn new(capacity: u64) -> Self {
         Self {
-            capacity,
-            pool: Balance::default(),
-            accounts: BTreeMap::new(),
             holds: BTreeMap::new(),
+            pool: Totals::default(),
+            accounts: Accounts::new(capacity),
+            timers: Timers::default(),
+            is_blocked: false,
             last_id: 0,
-            waiting_count: 0,
+            now_ms: 0,
             events: Vec::new(),
         }
     }
 
     /// The limit on all holds, in bytes.
     pub fn capacity(&self) -> u64 {
-        self.capacity
+        self.accounts.capacity()
     }
 
     /// Follows a change of the state's size or of the memory limit. Existing holds stay.
     pub fn set_capacity(&mut self, capacity: u64, now_ms: u64) {
-        self.capacity = capacity;
-        self.schedule(now_ms);
+        self.now_ms = now_ms;
+        self.accounts.set_capacity(capacity, now_ms);
+        self.schedule();
     }
 
     /// The size of all holds for a purpose, in bytes.
     pub fn bytes_for(&self, purpose: Purpose) -> u64 {
-        self.pool.of(purpose)
+        self.pool.balance.of(purpose)
     }
 
     /// The size of all holds, in bytes.
     pub fn total_bytes(&self) -> u64 {
-        self.pool.total()
+        self.pool.balance.total()
     }
 
     /// The number of calls that wait.
     pub fn waiting_count(&self) -> usize {
-        self.waiting_count
+        self.timers.deadlines.len()
     }
 
     /// Returns the events since the last call, in order.
@@ -140,41 +95,36 @@ impl Ledger {
     pub fn open(&mut self, owner: Owner, client: u64, purpose: Purpose) -> HoldId {
         self.last_id += 1;
         let id = HoldId(self.last_id);
-        self.accounts.entry(owner.clone()).or_default().hold_count += 1;
-        let hold = Hold { owner, client, purpose, bytes: 0, awaits_client_since_ms: None };
-        self.holds.insert(id, hold);
+        self.accounts.update(&owner, self.now_ms, |account| account.hold_count += 1);
+        self.holds.insert(id, Hold::new(owner, client, purpose));
         id
     }
 
     /// Frees a hold, and withdraws its claim if that waits.
     pub fn close(&mut self, id: HoldId, now_ms: u64) {
-        let may_wait = self.holds[&id].bytes == 0;
-        self.set_bytes(id, 0);
-        let owner = self.holds.remove(&id).expect("it was found above").owner;
-        let account = self.accounts.get_mut(&owner).expect("each hold has an account");
-        if may_wait && let Some(position) = account.waiters.iter().position(|one| one.id == id) {
-            account.waiters.remove(position);
-            self.waiting_count -= 1;
-        }
-        account.hold_count -= 1;
-        if account.hold_count == 0 {
-            self.accounts.remove(&owner);
-        }
-        self.schedule(now_ms);
+        self.now_ms = now_ms;
+        let hold = self.holds.remove(&id).expect("the hold is open");
+        self.pool.remove(id, &hold);
+        self.timers.remove(id, &hold);
+        self.accounts.update(&hold.owner, now_ms, |account| {
+            account.remove(id, &hold);
+            account.hold_count -= 1;
+        });
+        self.schedule();
     }
 
     /// Asks for the memory of an empty hold for [`Purpose::Work`]. An [`Event`] answers, at once or
     /// later.
     pub fn claim(&mut self, id: HoldId, claim: Claim, now_ms: u64) {
-        let hold = &self.holds[&id];
+        self.now_ms = now_ms;
+        let hold = self.hold(id);
         assert!(hold.purpose == Purpose::Work && hold.bytes == 0, "only new work waits");
         if let Err(refusal) = self.check_size(hold, claim.bytes.saturating_add(claim.held_bytes)) {
             return self.events.push(Event::Refused(id, refusal));
         }
-        let account = self.accounts.get_mut(&hold.owner).expect("each hold has an account");
-        account.waiters.push_back(Waiter { id, claim, since_ms: now_ms });
-        self.waiting_count += 1;
-        self.schedule(now_ms);
+        let waiter = Waiter { claim, turn_end_ms: Some(now_ms + TURN_MS) };
+        self.update(id, |hold| hold.waiter = Some(waiter));
+        self.schedule();
     }
 
     /// Changes the size of a hold without waiting. Shrinking always succeeds.
@@ -183,20 +133,14 @@ impl Ledger {
     /// If it does not fit now, or if it is work and a waiting call has its turn. The hold then
     /// keeps its size.
     pub fn try_resize(&mut self, id: HoldId, bytes: u64, now_ms: u64) -> Result<(), Refusal> {
-        let hold = &self.holds[&id];
+        self.now_ms = now_ms;
+        let hold = self.hold(id);
         if bytes > hold.bytes {
             self.check_size(hold, bytes)?;
-            let growth = bytes - hold.bytes;
-            let account = self.accounts.get_mut(&hold.owner).expect("each hold has an account");
-            let share = hold.owner.share(self.capacity);
-            for (balance, limit) in [(&mut account.balance, share), (&mut self.pool, self.capacity)]
-            {
-                let must_queue = hold.purpose == Purpose::Work && balance.is_blocked;
-                if must_queue || !balance.has_room(hold.purpose, growth, limit) {
-                    balance.short_at_ms = Some(now_ms);
-                    return Err(Refusal::Busy);
-                }
-            }
+            let growth_bytes = bytes - hold.bytes;
+            let purpose = hold.purpose;
+            self.check_share(id, purpose, growth_bytes)?;
+            self.check_pool(purpose, growth_bytes)?;
         }
         self.charge(id, bytes, now_ms);
         Ok(())
@@ -204,229 +148,193 @@ impl Ledger {
 
     /// Sets the size of a hold whose memory cannot be refused any more.
     pub fn charge(&mut self, id: HoldId, bytes: u64, now_ms: u64) {
-        if self.set_bytes(id, bytes) > bytes {
-            self.schedule(now_ms);
+        self.now_ms = now_ms;
+        let shrinks = bytes < self.hold(id).bytes;
+        self.update(id, |hold| {
+            hold.bytes = bytes;
+            hold.is_overdue = false;
+        });
+        if shrinks {
+            self.schedule();
         }
+    }
+
+    /// Lets a hold for [`Purpose::Output`] keep a buffer alive that others may keep, too.
+    ///
+    /// # Errors
+    /// If the buffer is new to the hold's owner or to the pool, and work of its size could not
+    /// begin there now.
+    pub fn try_share(
+        &mut self,
+        id: HoldId,
+        buffer: SharedBuffer,
+        now_ms: u64,
+    ) -> Result<(), Refusal> {
+        self.now_ms = now_ms;
+        let hold = self.hold(id);
+        if !self.accounts.get(&hold.owner).totals.has_buffer(buffer) {
+            self.check_size(hold, buffer.bytes)?;
+            self.check_share(id, Purpose::Work, buffer.bytes)?;
+        }
+        if !self.is_shared(buffer) {
+            self.check_pool(Purpose::Work, buffer.bytes)?;
+        }
+        self.share(id, buffer);
+        Ok(())
+    }
+
+    /// Like [`Self::try_share`], for a buffer that another hold of its client covers so far.
+    pub fn share(&mut self, id: HoldId, buffer: SharedBuffer) {
+        let hold = self.hold(id);
+        assert!(hold.purpose == Purpose::Output, "only output is shared");
+        assert!(hold.shared.is_none(), "a hold shares one buffer");
+        self.update(id, |hold| {
+            hold.shared = Some(buffer);
+            hold.is_overdue = false;
+        });
+    }
+
+    /// Whether any hold shares this buffer.
+    pub fn is_shared(&self, buffer: SharedBuffer) -> bool {
+        self.pool.has_buffer(buffer)
     }
 
     /// Notes since when a hold has waited for its client, or that it no longer does.
     pub fn await_client(&mut self, id: HoldId, since_ms: Option<u64>) {
-        self.holds.get_mut(&id).expect("the hold is open").awaits_client_since_ms = since_ms;
+        self.update(id, |hold| {
+            hold.awaits_client_since_ms = since_ms;
+            hold.is_overdue = false;
+        });
     }
 
     /// Whether [`Self::tick`] may have something to do. Its owner then calls it every 100 ms or
     /// more often.
     pub fn needs_ticks(&self, now_ms: u64) -> bool {
-        let is_owner_short = |(owner, account): (&Owner, &Account)| {
-            is_short(&account.balance, owner.share(self.capacity), now_ms)
-        };
-        self.waiting_count > 0
-            || is_short(&self.pool, self.capacity, now_ms)
-            || self.accounts.iter().any(is_owner_short)
+        self.waiting_count() > 0 || self.is_pool_short(now_ms) || self.accounts.is_any_short(now_ms)
     }
 
     /// Ends turns and waits whose time is over, and disconnects clients (MEMORY-3).
     pub fn tick(&mut self, now_ms: u64) {
-        self.schedule(now_ms);
-        self.refuse_late(now_ms);
-        // Only an owner's own clients are in the way of its share.
-        let short_owners = self.accounts.iter().filter(|(owner, account)| {
-            is_short(&account.balance, owner.share(self.capacity), now_ms)
-        });
-        let mut revoked = Vec::new();
-        for (owner, account) in short_owners {
-            let holds = self.holds.values().filter(|hold| hold.owner == *owner);
-            revoked.extend(choose(holds, &account.balance, owner.share(self.capacity), now_ms));
+        self.now_ms = now_ms;
+        self.schedule();
+        while let Some(id) = self.timers.deadlines.expired(now_ms) {
+            self.refuse(id);
         }
-        let mut is_pool_short = is_short(&self.pool, self.capacity, now_ms);
+        self.mark_overdue_holds();
+        let mut revoked = Vec::new();
+        self.accounts.choose_clients(now_ms, &mut revoked);
+        let mut is_pool_short = self.is_pool_short(now_ms);
         if planted!(RevokesWithoutShortage) {
             is_pool_short = true;
         }
         if is_pool_short {
-            revoked.extend(choose(self.holds.values(), &self.pool, self.capacity, now_ms));
+            self.pool.clients.choose(self.pool.excess_bytes(self.capacity()), &mut revoked);
         }
         revoked.sort_unstable();
         revoked.dedup();
         self.events.extend(revoked.into_iter().map(Event::Revoked));
     }
 
+    fn hold(&self, id: HoldId) -> &Hold {
+        steps::count();
+        &self.holds[&id]
+    }
+
+    fn update(&mut self, id: HoldId, change: impl FnOnce(&mut Hold)) {
+        steps::count();
+        let hold = self.holds.get_mut(&id).expect("the hold is open");
+        self.pool.remove(id, hold);
+        self.timers.remove(id, hold);
+        self.accounts.update(&hold.owner.clone(), self.now_ms, |account| {
+            account.remove(id, hold);
+            change(hold);
+            account.add(id, hold);
+        });
+        self.pool.add(id, hold);
+        self.timers.add(id, hold);
+    }
+
+    fn is_pool_short(&self, now_ms: u64) -> bool {
+        self.total_bytes() > self.capacity() || now_ms < self.pool.short_until_ms
+    }
+
     fn check_size(&self, hold: &Hold, bytes: u64) -> Result<(), Refusal> {
-        let limit_bytes = hold.purpose.limit(hold.owner.share(self.capacity));
+        let limit_bytes = hold.purpose.limit(hold.owner.share(self.capacity()));
         if bytes > limit_bytes { Err(Refusal::TooLarge { bytes, limit_bytes }) } else { Ok(()) }
     }
 
-    /// Returns the previous size.
-    fn set_bytes(&mut self, id: HoldId, bytes: u64) -> u64 {
-        let hold = self.holds.get_mut(&id).expect("the hold is open");
-        let old_bytes = core::mem::replace(&mut hold.bytes, bytes);
-        let account = self.accounts.get_mut(&hold.owner).expect("each hold has an account");
-        account.balance.replace(hold.purpose, old_bytes, bytes);
-        self.pool.replace(hold.purpose, old_bytes, bytes);
-        old_bytes
+    /// Whether the owner of a hold may take `bytes` more without waiting.
+    fn check_share(&mut self, id: HoldId, purpose: Purpose, bytes: u64) -> Result<(), Refusal> {
+        let owner = &self.holds[&id].owner;
+        let share = owner.share(self.capacity());
+        let account = self.accounts.get(owner);
+        let must_queue = purpose == Purpose::Work && account.is_blocked(share);
+        if must_queue || !account.totals.balance.has_room(purpose, bytes, share) {
+            let now_ms = self.now_ms;
+            self.accounts.update(owner, now_ms, |account| account.totals.note_shortage(now_ms));
+            return Err(Refusal::Busy);
+        }
+        Ok(())
+    }
+
+    /// Whether the pool can give `bytes` more without a wait.
+    fn check_pool(&mut self, purpose: Purpose, bytes: u64) -> Result<(), Refusal> {
+        let must_queue = purpose == Purpose::Work && self.is_blocked;
+        if must_queue || !self.pool.balance.has_room(purpose, bytes, self.capacity()) {
+            self.pool.note_shortage(self.now_ms);
+            return Err(Refusal::Busy);
+        }
+        Ok(())
     }
 
     /// Grants the claims whose turn it is.
-    fn schedule(&mut self, now_ms: u64) {
-        self.pool.is_blocked = false;
-        let mut queues = Vec::new();
-        for (owner, account) in &mut self.accounts {
-            account.balance.is_blocked = false;
-            if !account.waiters.is_empty() {
-                queues.push((account.balance.total(), owner.clone()));
-            }
+    fn schedule(&mut self) {
+        self.is_blocked = false;
+        if self.waiting_count() == 0 {
+            return;
         }
-        // The owner that holds least goes first (MEMORY-4).
-        queues.sort_unstable();
-        for (_, owner) in queues {
-            self.schedule_owner(&owner, now_ms);
-            if self.pool.is_blocked {
-                break;
-            }
+        while let Some(id) = self.timers.turns.expired(self.now_ms) {
+            self.update(id, |hold| hold.waiter.as_mut().expect("it waits").turn_end_ms = None);
+        }
+        while let Some(id) = self.next_grant() {
+            self.update(id, |hold| hold.bytes = hold.waiter.take().expect("it waits").claim.bytes);
+            self.events.push(Event::Granted(id));
+        }
+        if self.accounts.has_contenders() {
+            self.pool.note_shortage(self.now_ms);
         }
         if planted!(HoldersWaitForEachOther) {
             return;
         }
-        if self.waiting_count > 0 {
-            self.break_deadlock();
-        }
-    }
-
-    fn schedule_owner(&mut self, owner: &Owner, now_ms: u64) {
-        let share = owner.share(self.capacity);
-        let account = self.accounts.get_mut(owner).expect("it has waiters");
-        let mut position = 0;
-        while let Some(&Waiter { id, claim, since_ms }) = account.waiters.get(position) {
-            let fits_share = account.balance.has_room(Purpose::Work, claim.bytes, share);
-            let mut fits =
-                fits_share && self.pool.has_room(Purpose::Work, claim.bytes, self.capacity);
-            if planted!(GrantsBeyondCapacity) {
-                fits = true;
-            }
-            if fits {
-                account.waiters.remove(position);
-                self.waiting_count -= 1;
-                self.holds.get_mut(&id).expect("a waiter's hold is open").bytes = claim.bytes;
-                account.balance.replace(Purpose::Work, 0, claim.bytes);
-                self.pool.replace(Purpose::Work, 0, claim.bytes);
-                self.events.push(Event::Granted(id));
-                continue;
-            }
-            // A call that exceeds its owner's share keeps no other owner back.
-            let obstacle = if fits_share { &mut self.pool } else { &mut account.balance };
-            obstacle.short_at_ms = Some(now_ms);
-            if now_ms < since_ms + TURN_MS {
-                obstacle.is_blocked = true;
-                return;
-            }
-            position += 1;
-        }
-    }
-
-    /// Refuses one call, if only waiting calls could free enough memory for any of them (MEMORY-2).
-    /// That call then closes its holds, which leads here again.
-    fn break_deadlock(&mut self) {
-        let mut all = Standstill::new(&self.pool, self.capacity);
-        for (owner, account) in &self.accounts {
-            let mut owners = Standstill::new(&account.balance, owner.share(self.capacity));
-            for waiter in &account.waiters {
-                owners.add(waiter);
-                all.add(waiter);
-            }
-            if let Some(id) = owners.victim() {
-                return self.refuse(id);
-            }
-        }
-        if let Some(id) = all.victim() {
+        // The refused call closes its holds, which leads here again (MEMORY-2).
+        let victim = self.accounts.deadlock_victim();
+        if let Some(id) = victim.or_else(|| self.pool.deadlock_victim(self.capacity())) {
             self.refuse(id);
         }
     }
 
-    fn refuse_late(&mut self, now_ms: u64) {
-        for account in self.accounts.values_mut() {
-            account.waiters.retain(|waiter| {
-                let is_late = now_ms >= waiter.claim.deadline_ms;
-                if is_late {
-                    self.waiting_count -= 1;
-                    self.events.push(Event::Refused(waiter.id, Refusal::Busy));
-                }
-                !is_late
-            });
-        }
+    /// Also notes whether a call that has its turn blocks the pool.
+    fn next_grant(&mut self) -> Option<HoldId> {
+        let pool_room_bytes = self.pool.balance.room(self.capacity());
+        let owner = &self.hold(self.accounts.first_contender(pool_room_bytes)?).owner;
+        let account = self.accounts.get(owner);
+        let share_room_bytes = account.totals.balance.room(owner.share(self.capacity()));
+        let next = account.queue.next(pool_room_bytes.min(share_room_bytes));
+        self.is_blocked = next.is_none();
+        next
     }
 
     fn refuse(&mut self, id: HoldId) {
-        let account = self.accounts.get_mut(&self.holds[&id].owner).expect("it has an account");
-        account.waiters.retain(|waiter| waiter.id != id);
-        self.waiting_count -= 1;
+        self.update(id, |hold| hold.waiter = None);
         self.events.push(Event::Refused(id, Refusal::Busy));
     }
-}
 
-/// What would be left of a limit once all calls that do not wait have ended.
-struct Standstill {
-    free_bytes: u64,
-    smallest_claim: u64,
-    /// The newest waiting call that holds memory.
-    newest_holder: Option<HoldId>,
-}
-
-impl Standstill {
-    fn new(balance: &Balance, limit: u64) -> Self {
-        let free_bytes = limit.saturating_sub(balance.of(Purpose::Resident));
-        Self { free_bytes, smallest_claim: u64::MAX, newest_holder: None }
-    }
-
-    fn add(&mut self, waiter: &Waiter) {
-        self.free_bytes = self.free_bytes.saturating_sub(waiter.claim.held_bytes);
-        // A call that holds nothing frees nothing by running.
-        if waiter.claim.held_bytes > 0 {
-            self.smallest_claim = self.smallest_claim.min(waiter.claim.bytes);
-            self.newest_holder = self.newest_holder.max(Some(waiter.id));
-        }
-    }
-
-    fn victim(&self) -> Option<HoldId> {
-        if self.smallest_claim > self.free_bytes { self.newest_holder } else { None }
-    }
-}
-
-fn is_short(balance: &Balance, limit: u64, now_ms: u64) -> bool {
-    balance.total() > limit || balance.short_at_ms.is_some_and(|at_ms| now_ms < at_ms + SHORTAGE_MS)
-}
-
-/// The clients to disconnect among those of `holds`, whose `balance` is short of `limit`.
-fn choose<'a>(
-    holds: impl Iterator<Item = &'a Hold>,
-    balance: &Balance,
-    limit: u64,
-    now_ms: u64,
-) -> Vec<u64> {
-    let mut clients = BTreeMap::<u64, ClientUse>::new();
-    for hold in holds {
-        let client = clients.entry(hold.client).or_default();
-        client.bytes += hold.bytes;
-        if hold.purpose == Purpose::Output {
-            client.output_bytes += hold.bytes;
-        }
-        let allowed_ms = STALL_MS + hold.bytes / STALL_BYTES_PER_MS;
-        let since_ms = hold.awaits_client_since_ms;
-        client.is_overdue |= since_ms.is_some_and(|since_ms| now_ms >= since_ms + allowed_ms);
+    fn mark_overdue_holds(&mut self) {
         if planted!(ToleratesStalledClients) {
-            client.is_overdue = false;
+            return;
+        }
+        while let Some(id) = self.timers.stalls.expired(self.now_ms) {
+            self.update(id, |hold| hold.is_overdue = true);
         }
     }
-    let mut clients: Vec<_> = clients.into_iter().collect();
-    clients.sort_by_key(|(_, client)| (!client.is_overdue, Reverse(client.output_bytes)));
-    // Output cannot be refused, so only a disconnect limits it. The margin is for a state that has
-    // grown since the holds were granted.
-    let mut excess_bytes = balance.total().saturating_sub(limit.saturating_add(limit / 4));
-    let mut chosen = Vec::new();
-    for (id, client) in clients {
-        let is_stalled = client.is_overdue && client.bytes >= MIN_REVOKED_BYTES;
-        if is_stalled || excess_bytes > 0 && client.output_bytes >= MIN_REVOKED_BYTES {
-            excess_bytes = excess_bytes.saturating_sub(client.bytes);
-            chosen.push(id);
-        }
-    }
-    chosen
 }

@@ -18,6 +18,9 @@
 //!    waiting calls could free enough, the newest of them is refused.
 //! 4. **Slow clients.** A hold can wait for its client, to send or to read. If that takes too long
 //!    while others lack the memory, the client is disconnected. Otherwise it may take its time.
+//! 5. **Shared buffers.** Many watchers send the same event from one [`SharedBuffer`]. It counts
+//!    once for the pool and once for each owner, until the last of their holds is closed. Each
+//!    client that keeps it alive can be disconnected for it.
 //!
 //! MEMORY-1: no hold is granted beyond the capacity or its owner's share. Only input, renewals and
 //!     resident memory may exceed these, by a sixteenth each.
@@ -27,6 +30,9 @@
 //!     memory that could not be refused is far beyond a limit.
 //! MEMORY-4: no user can keep the memory from another one, whether by taking all of it, or by not
 //!     reading.
+//! MEMORY-5: an operation takes logarithmic time for each hold whose state it changes, however many
+//!     others wait, and however many owners there are. A new capacity also visits the owners that
+//!     have reached their share.
 //!
 //! Source: docs/decisions/030-memory-account.md.
 //!
@@ -49,9 +55,22 @@
 #![no_std]
 
 extern crate alloc;
+#[cfg(test)]
+extern crate std;
 
 mod account;
+mod clients;
+mod hold;
 mod ledger;
+mod owners;
+mod queue;
+mod size_tree;
+mod steps;
+#[cfg(test)]
+mod tests;
+mod timers;
+mod totals;
 
 pub use account::{Owner, Purpose, Refusal};
-pub use ledger::{Claim, Event, HoldId, Ledger, STALL_MS, TURN_MS};
+pub use hold::{Claim, HoldId, STALL_MS, SharedBuffer};
+pub use ledger::{Event, Ledger, TURN_MS};
