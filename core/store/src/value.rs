@@ -108,6 +108,12 @@ impl InlineValue {
         let len = u8::try_from(value.len()).ok()?;
         Some(Self { len, bytes })
     }
+
+    /// Its first `N` bytes, padded with zeros.
+    #[inline]
+    pub(crate) fn first_bytes<const N: usize>(&self) -> [u8; N] {
+        *self.bytes.first_chunk().expect("an inline value has room for them")
+    }
 }
 
 impl Deref for InlineValue {

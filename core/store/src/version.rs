@@ -6,11 +6,16 @@
 //! number that is too large. So packing limits nothing, and no reader can tell the two layouts
 //! apart.
 //!
+//! The count and the position in the revision share their bits, because hardly any version has a
+//! high number in both.
+//!
 //! PACK-1: a version returns exactly the fields that it was made from.
+//! PACK-2: a position below 2^27 costs no memory, unless both it and the count are at least 2^15.
 
 use alloc::borrow::Cow;
 use alloc::boxed::Box;
 use core::fmt;
+use core::hint::cold_path;
 
 use crate::chain::Versioned;
 use crate::{
@@ -54,26 +59,39 @@ enum Layout {
 struct Packed {
     /// [`REVISION`], [`AGE`], [`COUNT`] and [`V2_EVENT`].
     numbers: [u8; 16],
+    /// The low bits of the position, and [`HAS_HIGH_SUB`].
+    sub: [u8; 2],
     value: PackedValue,
 }
 
-/// The value, and the version's position within its revision.
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum PackedValue {
-    /// One revision can have millions of tombstones.
-    Empty {
+    /// Its whole position takes the place of the value.
+    Tombstone {
         sub: [u8; 4],
     },
     Inline {
-        sub: u8,
-        len: u8,
+        len: PackedLen,
         bytes: [u8; 13],
     },
     /// `location` has [`CRC`], [`LEN`], [`OFFSET`] and [`SEGMENT`].
     Logged {
-        sub: u8,
-        location: [u8; 14],
+        location: [u8; 13],
     },
+}
+
+/// The length of an inline value. As an enum, it shares its byte with the tags of the layouts.
+#[derive(Clone, Copy, Eq, PartialEq)]
+#[rustfmt::skip]
+enum PackedLen { L0, L1, L2, L3, L4, L5, L6, L7, L8, L9, L10, L11, L12, L13 }
+
+impl PackedLen {
+    #[inline]
+    fn new(len: usize) -> Option<Self> {
+        use PackedLen::*;
+        const ALL: [PackedLen; 14] = [L0, L1, L2, L3, L4, L5, L6, L7, L8, L9, L10, L11, L12, L13];
+        ALL.get(len).copied()
+    }
 }
 
 /// A range of bits in an integer.
@@ -90,10 +108,18 @@ const AGE: BitField = REVISION.followed_by(47);
 const COUNT: BitField = AGE.followed_by(27);
 const V2_EVENT: BitField = COUNT.followed_by(6);
 
+/// If this bit of [`Packed::sub`] is set, [`SHORT_COUNT`] and [`HIGH_SUB`] replace [`COUNT`].
+const HAS_HIGH_SUB: u16 = 1 << LOW_SUB_BITS;
+const LOW_SUB_BITS: u32 = 15;
+const SHORT_COUNT: BitField = AGE.followed_by(15);
+const HIGH_SUB: BitField = SHORT_COUNT.followed_by(12);
+
 const CRC: BitField = BitField { shift: 0, bits: 32 };
-const LEN: BitField = CRC.followed_by(24);
-const OFFSET: BitField = LEN.followed_by(28);
-const SEGMENT: BitField = OFFSET.followed_by(28);
+/// A box is negligible beside a value of 2 MiB.
+const LEN: BitField = CRC.followed_by(21);
+/// A segment has at most 64 MiB.
+const OFFSET: BitField = LEN.followed_by(26);
+const SEGMENT: BitField = OFFSET.followed_by(25);
 
 impl BitField {
     const fn followed_by(self, bits: u32) -> Self {
@@ -119,57 +145,94 @@ impl Packed {
         if fields.expiry.ends().is_some() {
             return None;
         }
-        let value = PackedValue::new(value, fields.sub)?;
         let age = fields.revision.get().checked_sub(fields.create.get())?;
         let numbers = REVISION.pack(fields.revision.get())?
             | AGE.pack(age)?
-            | COUNT.pack(fields.count)?
             | V2_EVENT.pack(fields.v2_event.to_bits().into())?;
-        Some(Self { numbers: numbers.to_le_bytes(), value })
+        if fields.count == 0 {
+            let value = PackedValue::tombstone(value, fields.sub)?;
+            return Some(Self { numbers: numbers.to_le_bytes(), sub: [0; 2], value });
+        }
+        let value = PackedValue::new(value)?;
+        let high_sub = u64::from(fields.sub >> LOW_SUB_BITS);
+        let mut sub = fields.sub as u16;
+        let count = if high_sub == 0 {
+            COUNT.pack(fields.count)?
+        } else {
+            cold_path();
+            sub |= HAS_HIGH_SUB;
+            SHORT_COUNT.pack(fields.count)? | HIGH_SUB.pack(high_sub)?
+        };
+        Some(Self { numbers: (numbers | count).to_le_bytes(), sub: sub.to_le_bytes(), value })
     }
 
     #[inline]
     fn number(&self, field: BitField) -> u64 {
         field.unpack(u128::from_le_bytes(self.numbers))
     }
+
+    #[inline]
+    fn has_high_sub(&self) -> bool {
+        u16::from_le_bytes(self.sub) & HAS_HIGH_SUB != 0
+    }
+
+    #[inline]
+    fn count(&self) -> u64 {
+        if self.has_high_sub() {
+            cold_path();
+            return self.number(SHORT_COUNT);
+        }
+        self.number(COUNT)
+    }
+
+    #[inline]
+    fn sub(&self) -> u32 {
+        if let PackedValue::Tombstone { sub } = self.value {
+            return u32::from_le_bytes(sub);
+        }
+        let high = if self.has_high_sub() { self.number(HIGH_SUB) as u32 } else { 0 };
+        high << LOW_SUB_BITS | u32::from(u16::from_le_bytes(self.sub) & !HAS_HIGH_SUB)
+    }
 }
 
 impl PackedValue {
     #[inline]
-    fn new(value: &Value, sub: u32) -> Option<Self> {
+    fn new(value: &Value) -> Option<Self> {
         match value {
-            Value::Inline(inline) if inline.is_empty() => {
-                Some(Self::Empty { sub: sub.to_le_bytes() })
-            }
             Value::Inline(inline) => {
-                let mut bytes = [0; 13];
-                bytes.get_mut(..inline.len())?.copy_from_slice(inline);
-                Some(Self::Inline { sub: sub.try_into().ok()?, len: inline.len() as u8, bytes })
+                let len = PackedLen::new(inline.len())?;
+                Some(Self::Inline { len, bytes: inline.first_bytes() })
             }
             Value::Logged(at) => {
                 let location = CRC.pack(at.crc.into())?
                     | LEN.pack(at.len.into())?
                     | OFFSET.pack(at.offset.into())?
                     | SEGMENT.pack(at.segment.into())?;
-                let [location @ .., _, _] = location.to_le_bytes();
-                Some(Self::Logged { sub: sub.try_into().ok()?, location })
+                let [location @ .., _, _, _] = location.to_le_bytes();
+                Some(Self::Logged { location })
             }
             Value::Unsynced(_) => None,
         }
+    }
+
+    #[inline]
+    fn tombstone(value: &Value, sub: u32) -> Option<Self> {
+        let is_empty = matches!(value, Value::Inline(inline) if inline.is_empty());
+        is_empty.then_some(Self::Tombstone { sub: sub.to_le_bytes() })
     }
 
     /// The bytes of a value that is not in the log.
     #[inline]
     fn inline_bytes(&self) -> &[u8] {
         match self {
-            Self::Inline { len, bytes, .. } => &bytes[..usize::from(*len)],
-            Self::Empty { .. } | Self::Logged { .. } => &[],
+            Self::Inline { len, bytes } => &bytes[..*len as usize],
+            Self::Tombstone { .. } | Self::Logged { .. } => &[],
         }
     }
 
     #[inline]
     fn location(&self) -> Option<ValueAt> {
-        let Self::Logged { location, .. } = self else {
+        let Self::Logged { location } = self else {
             return None;
         };
         let mut bytes = [0; 16];
@@ -217,7 +280,7 @@ impl KeyVersion {
     #[inline]
     pub fn count(&self) -> u64 {
         match &self.0 {
-            Layout::Packed(packed) => packed.number(COUNT),
+            Layout::Packed(packed) => packed.count(),
             Layout::Boxed(fields) => fields.count,
         }
     }
@@ -226,10 +289,7 @@ impl KeyVersion {
     #[inline]
     pub fn sub(&self) -> u32 {
         match &self.0 {
-            Layout::Packed(packed) => match packed.value {
-                PackedValue::Empty { sub } => u32::from_le_bytes(sub),
-                PackedValue::Inline { sub, .. } | PackedValue::Logged { sub, .. } => sub.into(),
-            },
+            Layout::Packed(packed) => packed.sub(),
             Layout::Boxed(fields) => fields.sub,
         }
     }
@@ -420,7 +480,10 @@ impl Versioned for KeyVersion {
 
     #[inline]
     fn is_tombstone(&self) -> bool {
-        self.count() == 0
+        match &self.0 {
+            Layout::Packed(packed) => matches!(packed.value, PackedValue::Tombstone { .. }),
+            Layout::Boxed(fields) => fields.count == 0,
+        }
     }
 
     #[inline]
@@ -479,7 +542,10 @@ mod tests {
                 ValueAt { crc: number, ..AT },
             ];
             all.extend(locations.map(|at| VersionFields { value: Value::Logged(at), ..typical() }));
-            all.push(VersionFields { sub: number, ..typical() });
+            for count in edges(32) {
+                all.push(VersionFields { sub: number, count, ..typical() });
+                all.push(VersionFields { sub: number, count, value: Value::empty(), ..typical() });
+            }
             for len in 0..=INLINE_BYTES {
                 let value = Value::Inline(InlineValue::new(&[0xff; 64][..len]).unwrap());
                 all.push(VersionFields { sub: number, value, ..typical() });
@@ -492,6 +558,7 @@ mod tests {
             let version = KeyVersion::from(fields.clone());
             assert_eq!(version.fields(), fields);
             assert_eq!(version.value_len(), fields.value.len());
+            assert_eq!(version.is_tombstone(), fields.count == 0);
         }
     }
 
@@ -501,6 +568,18 @@ mod tests {
             VersionFields { count: 0, sub: 10_000_000, value: Value::empty(), ..typical() };
         for fields in [typical(), tombstone] {
             assert!(matches!(KeyVersion::from(fields).0, Layout::Packed(_)));
+        }
+    }
+
+    #[test]
+    fn pack_2_a_version_is_packed_at_any_position_of_a_long_revision() {
+        let inline = Value::Inline(InlineValue::new(&[0xff; 13]).unwrap());
+        for value in [Value::empty(), inline, Value::Logged(AT)] {
+            for sub in edges(27).map(|sub| sub as u32) {
+                let count = if sub < 1 << 15 { typical().count } else { (1 << 15) - 1 };
+                let fields = VersionFields { sub, count, value: value.clone(), ..typical() };
+                assert!(matches!(KeyVersion::from(fields).0, Layout::Packed(_)), "{sub}");
+            }
         }
     }
 
