@@ -218,7 +218,10 @@ impl Admission {
         state: &ReplicatedState,
         host: &impl Host,
     ) -> Option<Step> {
-        let growth_bytes = write.operation.growth_bytes()?;
+        let Some(growth_bytes) = write.operation.growth_bytes() else {
+            let refusal = state.check_fixed_limits(write.operation).err()?;
+            return Some(Step::Refuse(Rejection::Store(refusal)));
+        };
         let store = state.store();
         if let Some(step) = self.continue_wait(store, host) {
             return Some(step);

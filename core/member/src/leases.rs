@@ -99,12 +99,12 @@ impl LeaseClock {
 
 impl LeaseClocks {
     /// Clocks for the leases of a state.
-    pub(crate) fn new(leases: &[LeaseTime], now: ClusterTime) -> Self {
+    pub(crate) fn new(leases: impl Iterator<Item = LeaseTime>, now: ClusterTime) -> Self {
         let mut clocks = Self::default();
         for LeaseTime { id, ttl_s, ends } in leases {
-            clocks.grant(*id, *ttl_s, now);
+            clocks.grant(id, ttl_s, now);
             if let Some(ends) = ends {
-                clocks.note(*id, *ends, 0);
+                clocks.note(id, ends, 0);
             }
         }
         clocks

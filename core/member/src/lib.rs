@@ -222,8 +222,8 @@ pub use inspection::Inspection;
 pub use lease_call::{LeaseCall, LeaseQuery, LeaseStep};
 pub use log_writer::{FileJob, LogRequest, LogWriter, OlderLog, Persist, Persisted, SegmentFiles};
 pub use maintenance::{
-    AutoCompaction, DiskSize, EarlyCompaction, KindPolicy, KindSizes, Maintenance, MemoryUse,
-    Resources, Shortage, Space, StateLimits,
+    AutoCompaction, DiskSize, EarlyCompaction, KindPolicy, KindSizes, Maintenance, MemoryRoom,
+    MemoryUse, Resources, Shortage, Space, StateLimits,
 };
 pub use member::{Conditions, DefragWait, Defragged, Done, Member, Reclaimed, Sizes};
 pub use open::{

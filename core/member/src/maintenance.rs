@@ -33,7 +33,7 @@ use quorate_store::{
 
 use self::compactor::{Compactor, Demand};
 use self::disk::DiskMaintenance;
-pub use self::memory::MemoryUse;
+pub use self::memory::{MemoryRoom, MemoryUse};
 pub use self::quota::{KindPolicy, KindSizes};
 use self::quota::{Quota, QuotaMaintenance};
 pub use self::shortage::{DiskSize, EarlyCompaction, Resources, Shortage};
@@ -139,6 +139,11 @@ impl StateLimits {
         let Some(quota) = self.quota() else { return u64::MAX };
         let reserve_bytes = kinds.ordinary_reserve_bytes(quota, store, growth_bytes);
         quota.bytes.saturating_add(reserve_bytes).saturating_sub(store.live_bytes_after_purge())
+    }
+
+    /// The room that `store` leaves in a member that has `state_bytes` of memory for it.
+    pub fn memory_room(&self, store: &Store, state_bytes: u64) -> MemoryRoom {
+        MemoryRoom::new(store, state_bytes, self.compaction == AutoCompaction::Never)
     }
 
     fn quota(&self) -> Option<Quota> {
@@ -280,18 +285,21 @@ impl Maintenance {
         let store = state.store();
         let keeps_history = self.limits.compaction == AutoCompaction::Never;
         if let Some(state_bytes) = resources.state_bytes {
-            self.memory.update(store, state_bytes, keeps_history);
+            self.memory.update(state, state_bytes, keeps_history);
         }
+        let is_voter = limits_cluster(state, self.local_alarm.member);
+        let local_bytes = if is_voter { resources.state_bytes } else { None };
+        let voter_bytes = local_bytes.into_iter().chain(consensus.min_peer_state_bytes()).min();
+        self.memory.voter_state_bytes = voter_bytes;
         let for_quota = self.check_quota(now, store, &state_machine.ages, time);
         if keeps_history {
             return None;
         }
-        if !limits_cluster(state, self.local_alarm.member) || !self.compactor.is_ready(now, store) {
+        if !is_voter || !self.compactor.is_ready(now, store) {
             return None;
         }
         let leads = consensus.leads();
-        let peer_bytes = if leads { consensus.min_peer_state_bytes() } else { None };
-        let state_bytes = resources.state_bytes.into_iter().chain(peer_bytes).min();
+        let state_bytes = if leads { voter_bytes } else { local_bytes };
         let for_memory =
             memory::demand(store, state_bytes.unwrap_or(u64::MAX), self.limits.history_bytes);
         let usage = local_member.disk_use();

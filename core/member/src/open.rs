@@ -315,7 +315,6 @@ impl Boot {
         // A received state is ahead of the log.
         hard.commit = hard.commit.max(applied);
         let state = state_machine.state();
-        let leases: Vec<_> = state.store().running_leases().collect();
         Self {
             settings,
             voters: state.membership().voters().collect(),
@@ -329,7 +328,7 @@ impl Boot {
             time: state_machine.time(),
             format: state_machine.format(),
             is_new: state_machine.is_new(),
-            leases: LeaseClocks::new(&leases, state_machine.time()),
+            leases: LeaseClocks::new(state.store().running_leases(), state_machine.time()),
             next_deadline: state.store().next_deadline(),
             quarantine: None,
             defrag: DefragRecord::default(),

@@ -6,6 +6,7 @@
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 
+use crate::memory::{allocation_bytes, queue_bytes};
 use crate::{Requester, Revision};
 
 /// The number of changes of the user that are kept, at 24 bytes each.
@@ -19,6 +20,8 @@ const MAX_NAME_BYTES: usize = 128;
 pub(crate) struct Authors {
     /// The first revision of each run of revisions by one user, in order.
     runs: VecDeque<(Revision, Option<Arc<str>>)>,
+    /// The memory of the names, which only the runs refer to, in bytes.
+    name_bytes: u64,
 }
 
 impl Authors {
@@ -30,22 +33,51 @@ impl Authors {
             Requester::Anonymous | Requester::Member | Requester::Guest => None,
         };
         // The previous command has written nothing.
-        self.runs.pop_back_if(|(first, _)| *first == revision);
+        if let Some((_, name)) = self.runs.pop_back_if(|(first, _)| *first == revision) {
+            self.forget(name);
+        }
         if self.runs.back().and_then(|(_, last)| last.as_ref()) == name {
             return;
         }
-        let mut recent = self.runs.iter().rev().take(SHARED_RUNS).flat_map(|(_, name)| name);
-        let name = recent.find(|recent| Some(*recent) == name).or(name).cloned();
-        if self.runs.len() == MAX_RUNS {
-            self.runs.pop_front();
+        let name = name.map(|name| self.share(name));
+        if self.runs.len() == MAX_RUNS
+            && let Some((_, oldest)) = self.runs.pop_front()
+        {
+            self.forget(oldest);
         }
         self.runs.push_back((revision, name));
+    }
+
+    /// The name of a recent run, or else a new copy.
+    fn share(&mut self, name: &str) -> Arc<str> {
+        let mut recent = self.runs.iter().rev().take(SHARED_RUNS).flat_map(|(_, name)| name);
+        if let Some(recent) = recent.find(|recent| ***recent == *name) {
+            return recent.clone();
+        }
+        self.name_bytes += name_bytes(name);
+        name.into()
+    }
+
+    fn forget(&mut self, name: Option<Arc<str>>) {
+        if let Some(name) = name.filter(|name| Arc::strong_count(name) == 1) {
+            self.name_bytes -= name_bytes(&name);
+        }
+    }
+
+    /// Approximate memory, in bytes.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        queue_bytes(&self.runs) + self.name_bytes
     }
 
     pub(crate) fn get(&self, revision: Revision) -> Option<&str> {
         let position = self.runs.partition_point(|(first, _)| *first <= revision).checked_sub(1)?;
         self.runs[position].1.as_deref()
     }
+}
+
+/// A name with its reference counts.
+fn name_bytes(name: &str) -> u64 {
+    allocation_bytes(2 * size_of::<usize>() + name.len())
 }
 
 #[cfg(test)]
@@ -68,5 +100,7 @@ mod tests {
         let known = (0..=end).filter_map(|at| Some((at, authors.get(Revision::new(at))?)));
         let count = known.inspect(|(at, author)| assert_eq!(*author, name(*at))).count();
         assert!((3 * MAX_RUNS - 9..=3 * MAX_RUNS).contains(&count), "{count}");
+        let named_runs = authors.runs.iter().flat_map(|(_, name)| name);
+        assert_eq!(authors.name_bytes, named_runs.map(|name| name_bytes(name)).sum());
     }
 }

@@ -9,6 +9,7 @@ use core::hint::black_box;
 use thin_vec::ThinVec;
 
 use crate::map::Lifetime;
+use crate::memory::allocation_bytes;
 use crate::{ClusterTime, Revision, UnixMs};
 
 /// The action of a v2 event.
@@ -225,6 +226,14 @@ pub(crate) struct Chain<V> {
     older: ThinVec<Option<V>>,
 }
 
+/// The result of [`Chain::compact`].
+pub(crate) struct Compacted {
+    /// No version is left.
+    pub(crate) is_empty: bool,
+    /// By how much [`Chain::older_bytes`] has shrunk.
+    pub(crate) freed_bytes: u64,
+}
+
 impl<V: Versioned> Lifetime for Chain<V> {
     fn is_live(&self) -> bool {
         !self.newest.is_tombstone()
@@ -251,14 +260,35 @@ impl<V: Versioned> Chain<V> {
         Self { newest: version, older: ThinVec::new() }
     }
 
-    pub(crate) fn push(&mut self, version: V) {
+    /// Adds the newest version. Returns by how much [`Self::older_bytes`] has grown.
+    pub(crate) fn push(&mut self, version: V) -> u64 {
         assert!(self.newest.revision() < version.revision(), "CHAIN-1: versions of a key rise");
         let previous = core::mem::replace(&mut self.newest, version);
-        if self.older.len() == self.older.capacity() {
+        let mut growth_bytes = 0;
+        let len = self.older.len();
+        if len == self.older.capacity() {
             // Doubling would leave up to half of the memory of all versions unused.
-            self.older.reserve_exact((self.older.len() / 4).max(1));
+            let count = (len / 4).max(1);
+            self.older.reserve_exact(count);
+            growth_bytes = Self::list_bytes(len + count) - Self::list_bytes(len);
         }
         self.older.push(Some(previous));
+        growth_bytes
+    }
+
+    /// The memory of the list of older versions, with its unused capacity, in bytes.
+    #[inline]
+    pub(crate) fn older_bytes(&self) -> u64 {
+        Self::list_bytes(self.older.capacity())
+    }
+
+    #[inline]
+    fn list_bytes(capacity: usize) -> u64 {
+        const HEADER_BYTES: usize = 2 * size_of::<usize>();
+        if capacity == 0 {
+            return 0;
+        }
+        allocation_bytes(HEADER_BYTES + capacity * size_of::<Option<V>>())
     }
 
     /// Loads both ends of the older versions into the CPU's cache.
@@ -355,15 +385,20 @@ impl<V: Versioned> Chain<V> {
     /// Removes the versions that no read at `compacted` or later can see, and passes each to
     /// `dropped`.
     ///
-    /// Returns whether nothing is left. Keeps a tombstone exactly at `compacted`, because a watch
-    /// may still start there.
-    pub(crate) fn compact(&mut self, compacted: Revision, mut dropped: impl FnMut(&V)) -> bool {
+    /// Keeps a tombstone exactly at `compacted`, because a watch may still start there.
+    pub(crate) fn compact(
+        &mut self,
+        compacted: Revision,
+        mut dropped: impl FnMut(&V),
+    ) -> Compacted {
         let removed = self.index_after(self.removed_up_to(compacted));
         let purged = self.older[..removed].partition_point(Option::is_none);
         let versions = self.older[purged..removed].iter_mut().filter_map(Option::take);
         versions.for_each(|version| dropped(&version));
         let rest_len = self.older.len() - removed;
+        let mut freed_bytes = 0;
         if removed > 0 && 2 * rest_len < self.older.capacity() {
+            freed_bytes = self.older_bytes() - Self::list_bytes(rest_len);
             // A new allocation, because allocators often free nothing when one shrinks.
             let mut rest = ThinVec::with_capacity(rest_len);
             rest.extend(self.older.drain(removed..));
@@ -379,7 +414,7 @@ impl<V: Versioned> Chain<V> {
         if is_empty {
             dropped(&self.newest);
         }
-        is_empty
+        Compacted { is_empty, freed_bytes }
     }
 }
 
@@ -408,11 +443,14 @@ mod tests {
     fn a_long_chain_that_is_purged_one_by_one_frees_its_memory_and_keeps_its_versions() {
         const VERSIONS: u64 = 100_000;
         let mut chain = Chain::new(1);
-        (2..=VERSIONS).for_each(|version| chain.push(version));
+        let mut bytes: u64 = (2..=VERSIONS).map(|version| chain.push(version)).sum();
+        assert_eq!(bytes, chain.older_bytes());
         assert!(chain.older.capacity() <= chain.older.len() * 5 / 4);
         for oldest in 2..=VERSIONS {
             let mut dropped = Vec::new();
-            assert!(!chain.compact(Revision::new(oldest), |version| dropped.push(*version)));
+            let compacted = chain.compact(Revision::new(oldest), |version| dropped.push(*version));
+            bytes -= compacted.freed_bytes;
+            assert_eq!((compacted.is_empty, bytes), (false, chain.older_bytes()));
             assert_eq!(dropped, [oldest - 1]);
             assert_eq!(chain.at(Revision::new(oldest - 1)), None);
             assert_eq!(chain.at(Revision::new(oldest)), Some(&oldest));

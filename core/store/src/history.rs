@@ -7,6 +7,7 @@
 use alloc::collections::{VecDeque, vec_deque};
 use alloc::vec::Vec;
 
+use crate::memory::{queue_bytes, shrink_queue};
 use crate::{Key, Revision, UnixMs};
 
 /// Maximum changes per piece. The list grows by pieces, so it is never copied as a whole.
@@ -148,7 +149,7 @@ impl History {
     /// Its approximate memory without the keys, in bytes.
     pub(crate) fn memory_bytes(&self) -> u64 {
         let change_bytes = size_of::<Option<Key>>() + size_of::<Offsets>();
-        (self.len() * change_bytes + self.pieces.len() * size_of::<Piece>()) as u64
+        (self.len() * change_bytes) as u64 + queue_bytes(&self.pieces)
     }
 
     /// The position of the newest change.
@@ -211,6 +212,7 @@ impl History {
         self.dropped += 1;
         if index + 1 == piece.keys.len() {
             self.pieces.pop_front();
+            shrink_queue(&mut self.pieces);
         }
         assert_eq!(self.len() == 0, self.pieces.is_empty(), "no piece has only dropped changes");
         Some((revision, kind, key))

@@ -166,10 +166,12 @@ mod key;
 mod key_set;
 mod last_writes;
 mod lease;
+mod lease_times;
 mod load;
 mod map;
 mod member;
 mod membership;
+mod memory;
 pub mod mirror;
 mod obsolete;
 mod path;
@@ -203,11 +205,14 @@ pub use key::Key;
 pub use key_set::KeySet;
 pub use last_writes::LastWrites;
 pub use lease::{Lease, LeaseTime};
+pub use lease_times::LeaseTimes;
 pub use load::{Loader, key_versions};
 pub use member::{ClusterSize, MemberChange, MemberInfo, Role, StorageId};
 pub use membership::Membership;
+pub use memory::{
+    CHANGE_MEMORY_BYTES, LEASE_TIMER_MEMORY_BYTES, MemoryForecast, MemoryGrowth, key_memory_bytes,
+};
 pub use quorate_memory::Refusal as MemoryRefusal;
-pub use quota::{CHANGE_MEMORY_BYTES, key_memory_bytes};
 pub use range::{Bounds, KeyEnd, KeyRange};
 pub use read::{RangeRows, ReadError, Row};
 pub use refusal::Refusal;

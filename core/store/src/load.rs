@@ -3,6 +3,8 @@
 //! Rows come from the disk or from peers, so an invalid state is refused, never asserted.
 
 use alloc::boxed::Box;
+use alloc::collections::BTreeSet;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
@@ -16,9 +18,10 @@ use crate::codec::row::{
 use crate::codec::{DecodeError, Read, Wire as _};
 use crate::digest;
 use crate::history::History;
+use crate::memory::{dir_entry_bytes, key_entry_bytes};
 use crate::mirror::Mirror;
 use crate::obsolete::LoadedObsolete;
-use crate::quota::{dir_bytes, key_memory_bytes, node_memory_bytes};
+use crate::quota::dir_bytes;
 use crate::walk::unzigzag;
 use crate::{
     Alarm, AlarmBy, Ancestry, ClusterTime, Deadline, DirVersion, Expiry, InlineValue, Key, KeyKind,
@@ -48,6 +51,8 @@ pub struct Loader {
     clock_times: Vec<Bytes>,
     timed: Revision,
     is_digest_only: bool,
+    /// The ids of the leases, if only the digest is needed.
+    discarded_leases: BTreeSet<i64>,
 }
 
 /// A change that does not have its wall-clock time yet.
@@ -116,8 +121,8 @@ impl Changes {
 }
 
 impl Loader {
-    /// Checks the rows like any loader, but discards keys, directories and history, and so needs
-    /// little memory. The resulting state is good only for [`ReplicatedState::digest`].
+    /// Checks the rows like any loader, but discards keys, directories, leases and history, and so
+    /// needs little memory. The resulting state is good only for [`ReplicatedState::digest`].
     pub fn digest_only() -> Self {
         Self { is_digest_only: true, ..Self::default() }
     }
@@ -140,7 +145,7 @@ impl Loader {
                 let member = MemberInfo::decode(&mut read)?;
                 self.membership.members.insert(member.id, member);
             }
-            REMOVED => _ = self.membership.removed.insert(read.u64()?),
+            REMOVED => _ = Arc::make_mut(&mut self.membership.removed).insert(read.u64()?),
             SIZE => self.membership.size = Some(crate::ClusterSize::decode(&mut read)?),
             ANCESTRY => self.ancestry = Ancestry::decode(&mut read)?,
             ALARM => {
@@ -225,14 +230,17 @@ impl Loader {
         let store = &mut self.store;
         // The loaded store is as if it had been purged. A key with only an old tombstone is
         // dropped.
-        if chain.compact(store.oldest(), |_| {}) {
+        if chain.compact(store.oldest(), |_| {}).is_empty {
             return Ok(());
         }
         // The digest, byte counts, the keys of leases and deadlines are not stored either.
         if let Some(live) = chain.live() {
             let lease = live.expiry().lease();
             // STORE-4: leases come before keys, and `add_expiry` would panic without this one.
-            if lease != 0 && !store.leases.contains_key(&lease) {
+            if lease != 0
+                && !store.leases.contains_key(&lease)
+                && !self.discarded_leases.contains(&lease)
+            {
                 return Err(DecodeError::Bad("lease of a key"));
             }
             store.digest = store.digest.wrapping_add(digest::of_key(&key, live));
@@ -240,7 +248,7 @@ impl Loader {
         if self.is_digest_only {
             return Ok(());
         }
-        store.memory += key_memory_bytes(&key);
+        store.memory += key_entry_bytes(&key) + chain.older_bytes();
         for version in chain.iter() {
             store.count(&key, version);
         }
@@ -249,8 +257,10 @@ impl Loader {
             self.obsolete.add(revision, version.quota_bytes(&key), oldest, store.revision);
         }
         if let Some(live) = chain.live() {
-            store.live_memory += key_memory_bytes(&key) + live.memory_bytes();
-            store.add_expiry(&key, live.expiry());
+            store.live_memory += key_entry_bytes(&key) + live.boxed_bytes();
+            if live.expiry().ends().is_some() {
+                store.add_expiry(key.clone(), live.expiry());
+            }
         }
         let written = chain.newest().revision();
         // Keys arrive in order, so they are appended without a search.
@@ -263,7 +273,7 @@ impl Loader {
             return;
         };
         let store = &mut self.store;
-        if chain.compact(store.oldest(), |_| {}) {
+        if chain.compact(store.oldest(), |_| {}).is_empty {
             return;
         }
         let digest = chain.live().map_or(0, |live| digest::of_dir(&path, live));
@@ -273,13 +283,14 @@ impl Loader {
         }
         let versions = chain.iter().count() as u64;
         store.live_bytes += versions * dir_bytes(&path);
-        store.memory += versions * node_memory_bytes(&path);
+        store.memory += dir_entry_bytes(&path) + chain.older_bytes();
+        store.memory += chain.iter().map(DirVersion::boxed_bytes).sum::<u64>();
         let oldest = store.oldest();
         for (_, revision) in chain.obsolete() {
             self.obsolete.add(revision, dir_bytes(&path), oldest, store.revision);
         }
         if let Some(live) = chain.live() {
-            store.live_memory += node_memory_bytes(&path);
+            store.live_memory += dir_entry_bytes(&path) + live.boxed_bytes();
             if let Some(due) = &live.deadline {
                 store.deadlines.insert((due.at, path.clone(), KeyKind::Dir));
             }
@@ -329,7 +340,14 @@ impl Loader {
         let id = read.i64()?;
         let ttl_s = read.i64()?;
         let ends = last_number(read)?.map(ClusterTime);
-        if !self.store.add_lease(LeaseTime { id, ttl_s, ends }) {
+        let lease = LeaseTime { id, ttl_s, ends };
+        let is_new = if self.is_digest_only {
+            self.store.digest = self.store.digest.wrapping_add(lease.digest());
+            self.discarded_leases.insert(id)
+        } else {
+            self.store.add_lease(lease)
+        };
+        if !is_new {
             return Err(DecodeError::Bad("lease given twice"));
         }
         Ok(())
@@ -408,7 +426,7 @@ fn versions<V: Versioned>(
             Some((_, chain)) if chain.newest().revision() >= revision => {
                 return Err(DecodeError::Bad("order of versions"));
             }
-            Some((_, chain)) if history.is_some() => chain.push(version),
+            Some((_, chain)) if history.is_some() => _ = chain.push(version),
             Some(_) | None => {
                 let mut chain = Chain::new(version);
                 if history.is_some() {

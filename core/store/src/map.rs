@@ -32,8 +32,7 @@ use crate::{Key, Revision};
 
 /// Maximum entries of a block or group.
 const MAX_ENTRIES: usize = 128;
-/// A block with fewer entries is merged with the next one if both together fill at most half a
-/// block.
+/// A block with fewer entries is merged with a neighbour if both fit into half a block.
 const SMALL: usize = 32;
 /// Minimum capacity of a row.
 const MIN_CAPACITY: usize = 16;
@@ -288,9 +287,10 @@ impl<V: Lifetime> KeyMap<V> {
             }
         } else if keys.entries.len() < SMALL {
             join(group, slot.block);
-        } else if keys.entries.capacity() > 2 * keys.entries.len() {
-            // Release memory after many keys of the block were purged.
-            shrink(&mut keys.entries);
+            // If keys are purged in order, the next block is still full.
+            if let Some(previous) = slot.block.checked_sub(1) {
+                join(group, previous);
+            }
         }
         let is_empty = self.groups.entries.is_empty();
         assert_eq!(self.len == 0, is_empty, "MAP-1: no group is empty");
@@ -439,7 +439,7 @@ fn join<V>(group: &mut SortedArray<Block<V>>, block: usize) {
     // The last block of a group has no neighbour here. Treating that as a full one skips the merge.
     let count = next.map_or(MAX_ENTRIES, |(_, next)| next.keys.entries.len());
     // The margin to a full block keeps the next inserts from splitting it again.
-    if SMALL + count > MAX_ENTRIES / 2 {
+    if group.entries[block].1.keys.entries.len() + count > MAX_ENTRIES / 2 {
         return;
     }
     let mut moved = group.remove(block + 1);
@@ -545,7 +545,15 @@ impl<T> SortedArray<T> {
     fn remove(&mut self, at: usize) -> T {
         assert_eq!(self.next.len(), self.entries.len(), "MAP-3: one per key");
         self.next.remove(at);
-        self.entries.remove(at).1
+        let (_, value) = self.entries.remove(at);
+        // Release memory after many entries were removed. The row of groups may be longer.
+        let len = self.entries.len();
+        let capacity = self.entries.capacity();
+        if len <= MAX_ENTRIES && capacity > len + len / 3 && capacity > room::<T>(len) {
+            shrink(&mut self.entries);
+            self.next = self.next.to_vec();
+        }
+        value
     }
 
     /// Lowers the fence of an entry to `key`, if it is higher.

@@ -2,6 +2,7 @@
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use quorate_planted::planted;
@@ -15,7 +16,8 @@ type Alarms = BTreeMap<Alarm, AlarmBy>;
 pub struct Membership {
     pub(crate) members: BTreeMap<u64, MemberInfo>,
     pub(crate) size: Option<ClusterSize>,
-    pub(crate) removed: BTreeSet<u64>,
+    /// Shared with walks, because it grows with each replacement.
+    pub(crate) removed: Arc<BTreeSet<u64>>,
 }
 
 impl Membership {
@@ -140,7 +142,7 @@ impl Membership {
                 // The survivor may have been a learner.
                 self.known_member(id)?.role = Role::Voter;
                 let others = self.members.extract_if(.., |other, _| *other != id);
-                self.removed.extend(others.map(|(other, _)| other));
+                Arc::make_mut(&mut self.removed).extend(others.map(|(other, _)| other));
                 assert_eq!(self.members.len(), 1, "only {id:x} stays");
                 forget_alarms(alarms, |member| member != id);
                 Ok(())
@@ -186,7 +188,7 @@ impl Membership {
         let has_voter = self.voters().next().is_some();
         assert!(has_voter || !is_voter, "MEMBERSHIP-3: {id:x} was the last");
         // MEMBERSHIP-1: the id is remembered, so that the member is refused if it returns.
-        self.removed.insert(id);
+        Arc::make_mut(&mut self.removed).insert(id);
         forget_alarms(alarms, |member| member == id);
         Ok(member)
     }

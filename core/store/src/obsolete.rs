@@ -8,6 +8,7 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use crate::Revision;
+use crate::memory::{queue_bytes, shrink_queue};
 
 /// Obsolete versions are summed up until they have this size in the quota.
 const MARK_BYTES: u64 = 4 << 10;
@@ -50,7 +51,14 @@ impl Obsolete {
         self.purged_bytes += bytes;
         self.purged_versions += 1;
         let purged_bytes = self.purged_bytes;
-        while self.marks.pop_front_if(|(_, bytes)| *bytes <= purged_bytes).is_some() {}
+        while self.marks.pop_front_if(|(_, bytes)| *bytes <= purged_bytes).is_some() {
+            shrink_queue(&mut self.marks);
+        }
+    }
+
+    /// Its own memory, in bytes.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        queue_bytes(&self.marks)
     }
 
     /// The approximate size of the stored versions that a compaction at `revision` removes.

@@ -116,6 +116,16 @@ pub enum Refusal {
     /// The cluster has the maximum number of learners.
     #[error("too many learners")]
     TooManyLearners,
+    /// The members would take more than this many bytes of memory. Only the admission of a member
+    /// says this, and the next.
+    #[error(
+        "the names and URLs of all members would exceed {0} bytes: use fewer or shorter URLs, or \
+         remove members"
+    )]
+    MembersTooLarge(u64),
+    /// This many alarms are raised already.
+    #[error("{0} alarms are raised already: clear some with `quoratectl alarm disarm`")]
+    TooManyAlarms(usize),
     /// The member is a voter already, or a replica.
     #[error("can only promote a learner")]
     NotLearner,

@@ -2,6 +2,8 @@
 //!
 //! The store's users also decide who may change the members.
 
+mod sizes;
+
 use alloc::collections::BTreeMap;
 use core::ops::Bound::Unbounded;
 

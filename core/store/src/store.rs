@@ -5,18 +5,18 @@
 //! consistent.
 
 mod difference;
+mod expiries;
 mod leases;
 mod locations;
 mod mirror;
 mod prefetch;
+mod purge;
 mod sizes;
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use bytes::Bytes;
-
-use quorate_planted::planted;
 
 use crate::auth::Auth;
 use crate::authors::Authors;
@@ -25,14 +25,15 @@ use crate::command::{Blob, UndoMark};
 use crate::digest::{self, mix};
 use crate::history::History;
 use crate::map::{KeyMap, Slot};
+use crate::memory::{dir_entry_bytes, key_entry_bytes};
 use crate::mirror::Mirror;
 use crate::obsolete::Obsolete;
-use crate::quota::{dir_bytes, key_memory_bytes, node_memory_bytes};
+use crate::quota::dir_bytes;
 use crate::undo_marks::UndoMarks;
 use crate::value::UnsyncedValue;
 use crate::{
-    Alarm, AlarmBy, AlarmKind, Change, ClusterTime, Deadline, DirVersion, ExpiresBy, Expiry,
-    InlineValue, Key, KeyKind, KeyVersion, Lease, LogPosition, Position, Revision, UnixMs, V2Event,
+    Alarm, AlarmBy, AlarmKind, Change, ClusterTime, Deadline, DirVersion, Expiry, InlineValue, Key,
+    KeyKind, KeyVersion, Lease, LeaseTimes, LogPosition, Position, Revision, UnixMs, V2Event,
     Value, ValueAt, ValueError, Values, VersionFields,
 };
 
@@ -71,6 +72,8 @@ pub struct Store {
     /// See [`Store::oldest_unpurged`].
     pub(crate) unpurged: Revision,
     pub(crate) leases: BTreeMap<i64, Lease>,
+    /// The same without their keys, for walks.
+    pub(crate) lease_times: LeaseTimes,
     /// Deadlines of live v2 nodes, earliest first.
     pub(crate) deadlines: BTreeSet<(ClusterTime, Key, KeyKind)>,
     /// Deadlines that are not in `deadlines`, because they are paused (MIRROR-3).
@@ -83,6 +86,8 @@ pub struct Store {
     /// Approximate memory of all stored versions of keys and directories, and of the live ones.
     pub(crate) memory: u64,
     pub(crate) live_memory: u64,
+    /// The same for the sets of keys in the leases.
+    lease_keys_memory: u64,
     /// Sum of the digests of all live keys, live directories and leases.
     pub(crate) digest: u64,
     /// Sum of the digests of all versions ever written, tombstones included. It reveals a missed
@@ -120,6 +125,7 @@ impl Default for Store {
             purged_changes: 0,
             unpurged: Revision::ZERO,
             leases: BTreeMap::new(),
+            lease_times: LeaseTimes::default(),
             deadlines: BTreeSet::new(),
             paused_deadlines: BTreeSet::new(),
             alarms: BTreeMap::new(),
@@ -129,6 +135,7 @@ impl Default for Store {
             obsolete: Obsolete::default(),
             memory: 0,
             live_memory: 0,
+            lease_keys_memory: 0,
             digest: 0,
             written: 0,
             versions: 0,
@@ -427,18 +434,23 @@ impl Store {
         values: &dyn Values,
     ) -> Result<KeyValue, ValueError> {
         let value = Bytes::from(version.read(key, values)?.into_owned());
-        Ok(KeyValue { value, ..Self::without_value(key, version) })
+        Ok(Self::with_value(key, version, value))
     }
 
     /// A version with `value` left empty.
     pub fn without_value(key: &Key, version: &KeyVersion) -> KeyValue {
+        Self::with_value(key, version, Bytes::new())
+    }
+
+    #[inline]
+    fn with_value(key: &Key, version: &KeyVersion, value: Bytes) -> KeyValue {
         KeyValue {
             key: key.clone(),
             create: version.create(),
             modified: version.revision(),
             version: version.count(),
             lease: version.expiry().lease(),
-            value: Bytes::new(),
+            value,
         }
     }
 
@@ -553,7 +565,7 @@ impl Store {
         let previous = slot.ok().and_then(|slot| self.keys.at(slot).live()).map(|previous| {
             inherit(&mut fields, previous);
             self.obsolete.add(revision, previous.quota_bytes(key));
-            self.live_memory -= key_memory_bytes(key) + previous.memory_bytes();
+            self.live_memory -= key_entry_bytes(key) + previous.boxed_bytes();
             (previous.expiry().clone(), digest::of_key(key, previous))
         });
         // A checkpoint with a higher count would be refused.
@@ -570,17 +582,17 @@ impl Store {
         if version.is_tombstone() {
             self.obsolete.add(revision, version.quota_bytes(key));
         } else {
-            self.live_memory += key_memory_bytes(key) + version.memory_bytes();
+            self.live_memory += key_entry_bytes(key) + version.boxed_bytes();
             self.digest = self.digest.wrapping_add(digest);
         }
         match slot {
             Ok(slot) => {
-                self.keys.update(slot, revision, |chain| chain.push(version));
+                self.keys.update(slot, revision, |chain| self.memory += chain.push(version));
                 // The memory of a key counts only once, so its changes must not hold copies.
                 self.history.share_last_key(self.keys.key_at(slot));
             }
             Err(slot) => {
-                self.memory += key_memory_bytes(key);
+                self.memory += key_entry_bytes(key);
                 self.keys.insert(slot, key.clone(), Chain::new(version), revision);
             }
         }
@@ -589,7 +601,10 @@ impl Store {
             self.digest = self.digest.wrapping_sub(*digest);
             self.remove_expiry(key, expiry);
         }
-        self.add_expiry(key, &expiry);
+        if expiry.ends().is_some() {
+            let stored_key = slot.map_or(key, |slot| self.keys.key_at(slot));
+            self.add_expiry(stored_key.clone(), &expiry);
+        }
         previous.is_some()
     }
 
@@ -636,10 +651,14 @@ impl Store {
 
     fn write_dir(&mut self, path: &Key, version: DirVersion) {
         let revision = version.revision;
+        let slot = self.dirs.find(path);
+        // The memory of a path counts only once, so its changes and deadline must not hold copies.
+        let path = &slot.map_or(path, |slot| self.dirs.key_at(slot)).clone();
+        self.history.share_last_key(path);
         // The previous version leaves the digest and the queue of deadlines.
-        if let Some(previous) = self.dirs.get(path).and_then(Chain::live) {
+        if let Some(previous) = slot.ok().and_then(|slot| self.dirs.at(slot).live()) {
             self.digest = self.digest.wrapping_sub(digest::of_dir(path, previous));
-            self.live_memory -= node_memory_bytes(path);
+            self.live_memory -= dir_entry_bytes(path) + previous.boxed_bytes();
             self.obsolete.add(revision, dir_bytes(path));
             if let Some(due) = &previous.deadline {
                 self.unqueue(&(due.at, path.clone(), KeyKind::Dir));
@@ -651,117 +670,24 @@ impl Store {
         }
         // Directories count against the quota like keys.
         self.live_bytes += dir_bytes(path);
-        self.memory += node_memory_bytes(path);
+        self.memory += version.boxed_bytes();
         let digest = digest::of_dir(path, &version);
         self.written = self.written.wrapping_add(digest);
         if version.tombstone {
             self.obsolete.add(revision, dir_bytes(path));
         } else {
-            self.live_memory += node_memory_bytes(path);
+            self.live_memory += dir_entry_bytes(path) + version.boxed_bytes();
             self.digest = self.digest.wrapping_add(digest);
         }
-        match self.dirs.find(path) {
-            Ok(slot) => self.dirs.update(slot, revision, |chain| chain.push(version)),
-            Err(slot) => self.dirs.insert(slot, path.clone(), Chain::new(version), revision),
-        }
-    }
-
-    /// No versions are left that a compaction at this revision removes.
-    pub fn purged(&self) -> Revision {
-        self.purged
-    }
-
-    /// Whether no compacted versions are left.
-    pub fn is_purged(&self) -> bool {
-        self.purged == self.oldest()
-    }
-
-    /// Removes up to `max` compacted changes, and versions that can no longer be read.
-    ///
-    /// Not part of the replicated state: reads return the same. Returns whether more is left.
-    pub fn purge(&mut self, max: usize) -> bool {
-        let oldest = self.oldest();
-        // From now on, reads that began before the compaction cannot continue.
-        if core::mem::replace(&mut self.unpurged, oldest) != oldest {
-            self.purged_changes = 0;
-            self.undo_marks.purge(oldest);
-        }
-        let mut history_start = oldest;
-        if planted!(CompactsWatched) {
-            history_start = oldest.next();
-        }
-        // The history lists the keys that have old versions, so unchanged keys are never visited.
-        for done in 0..max {
-            if done.is_multiple_of(Self::PREFETCH_KEYS) {
-                self.prefetch_history(0);
+        match slot {
+            Ok(slot) => {
+                self.dirs.update(slot, revision, |chain| self.memory += chain.push(version))
             }
-            let Some((revision, kind, key)) = self.history.pop_before(history_start) else {
-                return self.purge_at(oldest, max - done);
-            };
-            // Remove only the versions before this change. Its own version is removed with the
-            // key's next change. This spreads the work for a key with very many versions.
-            self.compact_chain(kind, &key, revision.next());
-        }
-        true
-    }
-
-    /// Removes unreadable versions of up to `max` keys that changed at `oldest`. Returns whether
-    /// more are left. The changes themselves stay, because a watch may start there.
-    fn purge_at(&mut self, oldest: Revision, max: usize) -> bool {
-        if self.purged == oldest {
-            return false;
-        }
-        assert!(self.purged < oldest, "compactions only advance");
-        // All earlier changes are gone, so those at `oldest` are the first.
-        let changes = self.history.range(self.purged_changes);
-        let mut changes = changes.take_while(|change| change.revision == oldest);
-        let keys = changes.by_ref().take(max);
-        let keys: Vec<_> = keys.map(|change| (change.kind, change.key.clone())).collect();
-        let has_more = keys.len() == max && changes.next().is_some();
-        self.purged_changes += keys.len();
-        for (kind, key) in keys {
-            self.compact_chain(kind, &key, oldest);
-        }
-        if !has_more {
-            self.purged = oldest;
-        }
-        has_more
-    }
-
-    fn compact_chain(&mut self, kind: KeyKind, key: &Key, oldest: Revision) {
-        match kind {
-            KeyKind::Key => {
-                // An earlier step of the purge may have removed the whole key.
-                let Some(chain) = self.keys.get_mut(key) else {
-                    return;
-                };
-                // `uncount` needs the whole store, so it runs after the chain is released.
-                let mut dropped = Vec::new();
-                let removed = chain.compact(oldest, |version| dropped.push(version.clone()));
-                if removed {
-                    self.keys.remove(key);
-                    self.memory -= key_memory_bytes(key);
-                }
-                dropped.iter().for_each(|version| self.uncount(key, version));
-            }
-            KeyKind::Dir => {
-                let Some(chain) = self.dirs.get_mut(key) else {
-                    return;
-                };
-                let mut dropped = 0;
-                let removed = chain.compact(oldest, |_| dropped += 1);
-                if removed {
-                    self.dirs.remove(key);
-                }
-                self.subtract_bytes(dropped * dir_bytes(key));
-                self.obsolete.remove(dropped * dir_bytes(key));
-                self.memory -= dropped * node_memory_bytes(key);
+            Err(slot) => {
+                self.memory += dir_entry_bytes(path);
+                self.dirs.insert(slot, path.clone(), Chain::new(version), revision);
             }
         }
-        let is_empty = self.keys.len() + self.dirs.len() + self.leases.len() == 0;
-        assert_eq!(is_empty, self.live_bytes == 0, "all bytes are counted");
-        assert!(!is_empty || self.memory + self.live_memory == 0, "all memory is counted");
-        assert!(!is_empty || self.digest == 0, "an empty store has digest 0");
     }
 
     pub(crate) fn record(&mut self, batch: &mut WriteBatch, kind: KeyKind, key: &Key) -> u32 {
@@ -771,41 +697,5 @@ impl Store {
         batch.next_sub += 1;
         self.history.push(Position { revision, sub }, kind, key.clone(), wall);
         sub
-    }
-
-    pub(crate) fn add_expiry(&mut self, key: &Key, expiry: &Expiry) {
-        match expiry.ends() {
-            None => {}
-            Some(ExpiresBy::Lease(id)) => {
-                // Each lease lists the keys that are attached to it (STORE-4).
-                let lease = self.leases.get_mut(id).expect("a put's lease was checked");
-                let is_new = lease.keys.insert(key.clone());
-                assert!(is_new, "a key is detached before it is attached again");
-            }
-            Some(ExpiresBy::Deadline(deadline)) => {
-                let due = (deadline.at, key.clone(), KeyKind::Key);
-                assert!(self.deadlines.insert(due), "a key has one deadline");
-            }
-        }
-    }
-
-    fn remove_expiry(&mut self, key: &Key, expiry: &Expiry) {
-        match expiry.ends() {
-            None => {}
-            Some(ExpiresBy::Lease(id)) => {
-                // A lease is removed only after its last key, so it still lists this one (STORE-4).
-                let named = self.leases.get_mut(id).is_none_or(|lease| lease.keys.remove(key));
-                assert!(named, "a lease names back each of its keys");
-            }
-            Some(ExpiresBy::Deadline(deadline)) => {
-                self.unqueue(&(deadline.at, key.clone(), KeyKind::Key))
-            }
-        }
-    }
-
-    fn unqueue(&mut self, due: &(ClusterTime, Key, KeyKind)) {
-        // A copied node's deadline may be paused. Overwriting the node ends the pause (MIRROR-3).
-        let was_queued = self.deadlines.remove(due) || self.paused_deadlines.remove(due);
-        assert!(was_queued, "every live deadline is queued");
     }
 }

@@ -135,6 +135,16 @@ pub enum Ownership {
 }
 
 impl Ancestry {
+    /// Approximate memory, in bytes.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        let mut bytes = self.epochs.0.capacity() * size_of::<Epoch>();
+        if let Some(Timeline { ancestors, replaced, .. }) = &self.timeline {
+            bytes += ancestors.capacity() * size_of::<Ancestor>();
+            bytes += replaced.capacity() * size_of::<Replaced>();
+        }
+        bytes as u64
+    }
+
     /// Notes that a command is about to be applied. The first one names the timeline (TIMELINE-1).
     /// That is usually a member's `Publish`, which has the random id of its directory.
     #[inline]

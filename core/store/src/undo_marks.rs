@@ -16,6 +16,7 @@ use crate::Revision;
 use crate::codec::row::UNDO_MARK;
 use crate::codec::{DecodeError, Read, Wire as _};
 use crate::command::UndoMark;
+use crate::memory::{queue_bytes, shrink_queue};
 
 /// Has at most one mark for each revision, so the history bounds its size.
 #[derive(Debug, Default)]
@@ -52,15 +53,13 @@ impl UndoMarks {
 
     /// Approximate memory, in bytes.
     pub(crate) fn memory_bytes(&self) -> u64 {
-        (self.marks.len() * size_of::<(Revision, UndoMark)>()) as u64
+        queue_bytes(&self.marks)
     }
 
     /// Drops the marks of compacted revisions.
     pub(crate) fn purge(&mut self, oldest: Revision) {
         self.marks.drain(..self.position_of(oldest));
-        if self.marks.len() < self.marks.capacity() / 4 {
-            self.marks.shrink_to_fit();
-        }
+        shrink_queue(&mut self.marks);
     }
 
     /// Emits the rows of up to `max` marks in `revisions`. Returns the last revision, if any.

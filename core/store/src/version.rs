@@ -363,6 +363,12 @@ impl KeyVersion {
         }
     }
 
+    /// Whether its value is a [`Value::Unsynced`].
+    #[inline]
+    pub(crate) fn is_unsynced(&self) -> bool {
+        matches!(&self.0, Layout::Boxed(fields) if matches!(fields.value, Value::Unsynced(_)))
+    }
+
     /// Copies all fields.
     pub fn fields(&self) -> VersionFields {
         self.with_value(self.value().into_owned())

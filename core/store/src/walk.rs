@@ -5,6 +5,7 @@
 //!
 //! Format: docs/formats/state.md.
 
+use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Bound;
@@ -19,7 +20,8 @@ use crate::map::{KeyMap, touch_key};
 use crate::mirror::Mirror;
 use crate::{
     Alarm, AlarmBy, Ancestry, ClusterSize, Deadline, DirVersion, ExpiresBy, Key, KeyVersion,
-    LeaseTime, MemberInfo, ReplicatedState, Revision, Store, UnixMs, V2Event, Value, ValueAt,
+    LeaseTime, LeaseTimes, MemberInfo, ReplicatedState, Revision, Store, UnixMs, V2Event, Value,
+    ValueAt,
 };
 
 /// The position of a walk.
@@ -31,7 +33,9 @@ pub struct Cursor {
     one_stage: bool,
 }
 
-/// Everything but keys and directories. Copied when a walk begins, because it has no versions.
+/// Everything but keys and directories, as it was when a walk began, because it has no versions.
+///
+/// The parts that can be large share their memory with the state.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Head {
     /// The latest revision.
@@ -41,11 +45,11 @@ pub struct Head {
     /// Digest of all past writes, a part of [`Store::digest`].
     pub written: u64,
     /// The leases.
-    pub leases: Vec<LeaseTime>,
+    pub leases: LeaseTimes,
     /// The members.
     pub members: Vec<MemberInfo>,
     /// Ids of removed members.
-    pub removed: Vec<u64>,
+    pub removed: Arc<BTreeSet<u64>>,
     /// The size that the cluster keeps by itself, if any.
     pub size: Option<ClusterSize>,
     /// The timeline, and what tells this state from a copy.
@@ -68,6 +72,8 @@ impl Head {
 #[derive(Clone, Debug)]
 enum Stage {
     Head,
+    /// The leases from this id on, and then the rest of the head.
+    Leases(i64),
     /// Undo marks of the revisions after this one.
     UndoMarks(Revision),
     /// Wall-clock times of the revisions after this one.
@@ -88,7 +94,7 @@ impl ReplicatedState {
     pub fn head(&self) -> Head {
         Head {
             members: self.membership.members.values().cloned().collect(),
-            removed: self.membership.removed.iter().copied().collect(),
+            removed: self.membership.removed.clone(),
             size: self.membership.size.clone(),
             ancestry: self.ancestry.clone(),
             ..self.store.head()
@@ -110,7 +116,7 @@ impl Store {
             revision: self.revision,
             compacted: self.compacted,
             written: self.written,
-            leases: self.lease_times().collect(),
+            leases: self.lease_times.clone(),
             alarms: self.alarms.clone().into_iter().collect(),
             auth: self.auth.clone(),
             mirror: self.mirror,
@@ -118,8 +124,8 @@ impl Store {
         }
     }
 
-    /// Emits the next rows: at most `max` versions (not 0), and as many keys. Returns whether more
-    /// are left.
+    /// Emits the next rows: at most `max` versions (not 0), and as many keys or leases. Returns
+    /// whether more are left.
     pub fn walk(&self, cursor: &mut Cursor, max: usize, out: &mut dyn FnMut(&[u8])) -> bool {
         assert!(max > 0, "a step leads on");
         let stage = core::mem::replace(&mut cursor.stage, Stage::Done);
@@ -142,7 +148,16 @@ impl Store {
             Stage::Head => {
                 // Leases, members and users have no versions, so they come from the copy in the
                 // cursor.
-                head.rows(out);
+                head.first_row(out);
+                self.walk_stage(head, Stage::Leases(i64::MIN), max, out)
+            }
+            Stage::Leases(first) => {
+                let mut leases = head.leases.starting_at(first);
+                leases.by_ref().take(max).for_each(|lease| lease_row(lease, out));
+                if let Some(next) = leases.next() {
+                    return Stage::Leases(next.id);
+                }
+                head.rows_after_leases(out);
                 Stage::UndoMarks(Revision::ZERO)
             }
             Stage::UndoMarks(after) => {
@@ -303,23 +318,25 @@ impl Cursor {
 impl Head {
     /// Emits its rows, which come before all others.
     pub fn rows(&self, out: &mut dyn FnMut(&[u8])) {
+        self.first_row(out);
+        // Leases come before keys, because the loader attaches each key to its lease.
+        self.leases.iter().for_each(|lease| lease_row(lease, out));
+        self.rows_after_leases(out);
+    }
+
+    fn first_row(&self, out: &mut dyn FnMut(&[u8])) {
         head_row(out, HEAD, |row| {
             row.u64(self.revision.get());
             row.i64(self.compacted);
             row.u64(self.written);
         });
-        // Leases come before keys, because the loader attaches each key to its lease.
-        for lease in &self.leases {
-            head_row(out, LEASE, |row| {
-                row.i64(lease.id);
-                row.i64(lease.ttl_s);
-                lease.ends.iter().for_each(|ends| row.u64(ends.0));
-            });
-        }
+    }
+
+    fn rows_after_leases(&self, out: &mut dyn FnMut(&[u8])) {
         for member in &self.members {
             head_row(out, MEMBER, |row| member.encode(row));
         }
-        for id in &self.removed {
+        for id in self.removed.iter() {
             head_row(out, REMOVED, |row| row.u64(*id));
         }
         if let Some(size) = &self.size {
@@ -402,6 +419,14 @@ fn begin_row(kind: u8, key: &Key, versions: usize, row: &mut Vec<u8>) {
     row.varint(key.len() as u64);
     row.extend_from_slice(key);
     row.varint(versions as u64);
+}
+
+fn lease_row(lease: LeaseTime, out: &mut dyn FnMut(&[u8])) {
+    head_row(out, LEASE, |row| {
+        row.i64(lease.id);
+        row.i64(lease.ttl_s);
+        lease.ends.iter().for_each(|ends| row.u64(ends.0));
+    });
 }
 
 fn head_row(out: &mut dyn FnMut(&[u8]), kind: u8, encode: impl FnOnce(&mut Vec<u8>)) {

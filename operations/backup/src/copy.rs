@@ -53,7 +53,7 @@ impl CopyUpload {
         if frame.len() as u64 <= MAX_ENTRY_BYTES {
             return self.append(frame);
         }
-        // Nothing bounds a frame with many long keys, or the one with all leases and users.
+        // Nothing bounds a frame with many long keys, or the one with all users.
         let frames = split_frame(&Bytes::copy_from_slice(frame), self.part_bytes);
         frames.map_err(BackupError::member)?.iter().try_for_each(|frame| self.append(frame))
     }

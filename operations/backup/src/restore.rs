@@ -544,9 +544,9 @@ impl Restored {
         let versions = changed.filter_map(|change| store.version_at(change.key, revision));
         let mut ended: BTreeSet<_> = versions.map(|version| version.expiry().lease()).collect();
         ended.retain(|id| *id != 0 && !store.leases().contains_key(id));
-        let lease = |id| LeaseTime { id, ttl_s: UNKNOWN_TTL_S, ends: None };
-        head.leases.extend(ended.into_iter().map(lease));
-        head.leases.sort_by_key(|lease| lease.id);
+        for id in ended {
+            head.leases.insert(LeaseTime { id, ttl_s: UNKNOWN_TTL_S, ends: None });
+        }
         Self { state_machine, head, notes: Vec::new(), end: None }
     }
 }

@@ -331,7 +331,7 @@ fn a_gap_is_filled_from_the_history_in_the_next_copy() {
     source.copy(0).finish(&|| {}).unwrap();
     assert_eq!(targets.map(|at| source.revision_at(at)), [Some(32), None, Some(36)]);
     assert_eq!(source.keys_at(targets[1]).unwrap(), 32);
-    assert_eq!(source.restore(Revision(32)).unwrap().head.leases[0].id, 7);
+    assert!(source.restore(Revision(32)).unwrap().head.leases.contains(7));
     assert_eq!(source.catalog().periods().len(), 2);
 }
 

@@ -10,8 +10,8 @@ use quorate_log::{Disk, HardState, Journal};
 use quorate_member::{DiskValues, begin_restored};
 use quorate_store::tree::View;
 use quorate_store::{
-    AlarmBy, AlarmKind, DirVersion, Head, Key, KeyVersion, Loader, MemberInfo, Revision, dir_row,
-    key_row,
+    AlarmBy, AlarmKind, DirVersion, Head, Key, KeyVersion, LeaseTimes, Loader, MemberInfo,
+    Revision, dir_row, key_row,
 };
 
 use super::bolt::Database;
@@ -55,7 +55,7 @@ impl Options {
             head.compacted = head.revision.to_wire();
         }
         if self.without_leases {
-            head.leases.clear();
+            head.leases = LeaseTimes::default();
         }
         if self.without_auth {
             let auth = std::mem::take(&mut head.auth);

@@ -56,7 +56,7 @@ impl<D: Disk + 'static> StoppedMember<D> {
             return Err(ExportError::NotAlone);
         }
         // etcd never updates the remaining times, so they would be wrong at the next import.
-        head.leases.iter_mut().for_each(|lease| lease.ends = None);
+        head.leases.set_ends(|_| None);
         let applied = (INDEX, TERM);
         let time = opened.state_machine.time();
         Ok(Self {

@@ -4,7 +4,7 @@
 //! SNAPSHOT-3: a key that has a TTL, or is below a directory with one, has a lease of the remaining
 //!     time in etcd, and no lease after an import.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 
 use quorate_store::command::FIRST_FORMAT;
 use quorate_store::tree::View;
@@ -21,20 +21,26 @@ const MAX_TTL_S: u64 = 9_000_000_000;
 /// The leases of one snapshot. Keys with the same remaining time share one.
 #[derive(Default)]
 pub(crate) struct TtlLeases {
-    by_key: HashMap<Key, i64>,
-    /// The IDs, by TTL in seconds.
-    by_ttl: BTreeMap<i64, i64>,
+    /// The TTLs in seconds, by ID.
+    ttls: BTreeMap<i64, i64>,
 }
 
-impl TtlLeases {
-    /// Gives a version a lease if it is current as of `header`, and has a TTL. Returns that lease.
-    pub(crate) fn assign(
-        &mut self,
+/// The lease that stands in for the TTL of a version.
+#[derive(Clone, Copy)]
+pub(crate) struct TtlLease {
+    pub(crate) id: i64,
+    ttl_s: i64,
+}
+
+impl TtlLease {
+    /// The lease of a version that is current as of `header`, and has a TTL. Later commands do not
+    /// change the result.
+    pub(crate) fn of(
         store: &Store,
         header: &SnapshotHeader,
         key: &Key,
         version: &KeyVersion,
-    ) -> Option<i64> {
+    ) -> Option<Self> {
         if version.count() == 0 || version.expiry().lease() != 0 {
             return None;
         }
@@ -50,22 +56,30 @@ impl TtlLeases {
         }
         let left_ms = deadline.0.saturating_sub(header.time.0);
         let ttl_s = left_ms.div_ceil(1000).clamp(1, MAX_TTL_S).cast_signed();
-        let id = *self.by_ttl.entry(ttl_s).or_insert_with(|| unused_id(header, ttl_s));
-        self.by_key.insert(key.clone(), id);
-        Some(id)
+        Some(Self { id: unused_id(header, ttl_s), ttl_s })
+    }
+}
+
+impl TtlLeases {
+    pub(crate) fn add(&mut self, lease: TtlLease) {
+        self.ttls.insert(lease.id, lease.ttl_s);
     }
 
-    /// The lease that [`Self::assign`] has given to the current version of `key`.
-    pub(crate) fn of(&self, key: &Key) -> i64 {
-        self.by_key[key]
-    }
-
-    pub(crate) fn rows(&self) -> impl Iterator<Item = LeaseRow> {
-        self.by_ttl.iter().map(|(&ttl_s, &id)| LeaseRow {
-            id,
-            ttl_s,
-            is_v2_ttl: true,
-            ..LeaseRow::default()
+    /// These leases and those of `header`, in the order of their IDs as unsigned numbers.
+    pub(crate) fn rows_with(&self, header: &SnapshotHeader) -> impl Iterator<Item = LeaseRow> {
+        let leases = &header.head.leases;
+        let negative = leases.iter().take_while(|lease| lease.id < 0);
+        let granted = leases.starting_at(0).chain(negative);
+        let mut granted = granted.map(|lease| LeaseRow::of(&lease, header.time)).peekable();
+        let mut ttls = self.ttls.iter().peekable();
+        std::iter::from_fn(move || {
+            let next_id = granted.peek().map_or(u64::MAX, |row| row.id.cast_unsigned());
+            match ttls.next_if(|(id, _)| id.cast_unsigned() < next_id) {
+                Some((&id, &ttl_s)) => {
+                    Some(LeaseRow { id, ttl_s, is_v2_ttl: true, ..LeaseRow::default() })
+                }
+                None => granted.next(),
+            }
         })
     }
 }
@@ -84,7 +98,7 @@ fn earliest_deadline(tree: &View<'_>, key: &[u8], version: &KeyVersion) -> Optio
 /// The step exceeds every TTL, so two TTLs never get the same ID.
 fn unused_id(header: &SnapshotHeader, ttl_s: i64) -> i64 {
     let mut id = FIRST_ID + ttl_s;
-    while header.head.leases.binary_search_by_key(&id, |lease| lease.id).is_ok() {
+    while header.head.leases.contains(id) {
         id += MAX_TTL_S.cast_signed();
     }
     id

@@ -1,7 +1,7 @@
 //! Writes a snapshot while commands are applied: measures it first, since its length is sent first.
 //!
 //! Memory: 24 bytes for each version of a key, independent of the length of its value, and a map
-//! entry for each key with a v2 TTL.
+//! entry for each different v2 TTL.
 
 use std::io::{self, Write};
 
@@ -10,9 +10,9 @@ use quorate_proto::convert;
 use quorate_store::{Cursor, Key, KeyVersion, Revision, ValueError, prefetch};
 
 use super::bolt::{self, BucketSizes, KeyValues, Layout};
-use super::buckets::{self, LeaseRow, QuorateHead, V2Row};
+use super::buckets::{self, QuorateHead, V2Row};
 use super::source::{SnapshotHeader, Source};
-use super::ttl_leases::TtlLeases;
+use super::ttl_leases::{TtlLease, TtlLeases};
 use super::users;
 
 /// Versions visited per call of the source.
@@ -85,6 +85,7 @@ impl Version {
 enum Bucket {
     InMemory(KeyValues),
     Keys,
+    Leases,
     Quorate,
 }
 
@@ -102,9 +103,10 @@ impl<S: Source> SnapshotWriter<S> {
         let mut content = Content { source, header, versions, ttl_leases };
         let mut sizes = Vec::new();
         let mut buckets = Vec::new();
-        for (name, bucket) in all_buckets(&content.header, &content.ttl_leases) {
+        for (name, bucket) in all_buckets(&content.header) {
             let bucket_sizes = match &bucket {
                 Bucket::InMemory(items) => BucketSizes::of(items),
+                Bucket::Leases => sizes_of(content.lease_items()),
                 Bucket::Keys => content.key_sizes(),
                 Bucket::Quorate => content.quorate_sizes(),
             };
@@ -131,6 +133,9 @@ impl<S: Source> SnapshotWriter<S> {
             match bucket {
                 Bucket::InMemory(items) => {
                     items.iter().try_for_each(|(key, value)| item(key, value))?
+                }
+                Bucket::Leases => {
+                    self.content.lease_items().try_for_each(|(key, value)| item(&key, &value))?
                 }
                 Bucket::Keys => self.content.write_keys(&mut item)?,
                 Bucket::Quorate => self.content.write_quorate(&mut item)?,
@@ -162,7 +167,11 @@ impl<S: Source> Content<S> {
                 for (position, listed) in rest.iter().enumerate().take(VALUES_STEP) {
                     let value = buckets::key_value(&listed.key, find(listed), values);
                     let next = rest[position..].iter().map(find);
-                    let value = value.inspect_err(|_| prefetch(next, values))?;
+                    let mut value = value.inspect_err(|_| prefetch(next, values))?;
+                    if listed.has_ttl_lease() {
+                        let lease = TtlLease::of(store, &self.header, &listed.key, find(listed));
+                        value.extend(buckets::lease_field(lease.expect("it was measured").id));
+                    }
                     bytes += value.len();
                     step.push(value);
                     if bytes >= STEP_BYTES {
@@ -172,10 +181,7 @@ impl<S: Source> Content<S> {
                 Ok::<_, ValueError>(step)
             })?;
             let (step, later) = rest.split_at(values.len());
-            for (version, mut value) in step.iter().zip(values) {
-                if version.has_ttl_lease() {
-                    value.extend(buckets::lease_field(self.ttl_leases.of(&version.key)));
-                }
+            for (version, value) in step.iter().zip(values) {
                 let revision = version.revision;
                 let sub = version.sub;
                 let key = buckets::revision_key(revision, sub, version.is_tombstone());
@@ -187,6 +193,11 @@ impl<S: Source> Content<S> {
             item(&key, &[])?;
         }
         Ok(())
+    }
+
+    fn lease_items(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
+        let rows = self.ttl_leases.rows_with(&self.header);
+        rows.map(|row| (row.id.to_be_bytes().to_vec(), row.encode_to_vec()))
     }
 
     fn write_quorate(&mut self, item: &mut WriteItem<'_>) -> Result<(), WriteError> {
@@ -294,8 +305,11 @@ fn versions(source: &mut impl Source, header: &SnapshotHeader) -> (Vec<Version>,
     let mut after = None;
     while source.with_store(|store| {
         store.retained_versions(&mut after, oldest, last, STEP, &mut |key, version, _| {
-            let ttl_lease = ttl_leases.assign(store, header, key, version);
-            versions.push(Version::of(key, version, ttl_lease));
+            let ttl_lease = TtlLease::of(store, header, key, version);
+            if let Some(lease) = ttl_lease {
+                ttl_leases.add(lease);
+            }
+            versions.push(Version::of(key, version, ttl_lease.map(|lease| lease.id)));
         })
     }) {}
     versions.sort_unstable_by_key(|version| (version.revision, version.sub));
@@ -316,13 +330,10 @@ fn separate_subs(sorted: &mut [Version]) {
 }
 
 /// All buckets in the order of their names.
-fn all_buckets(header: &SnapshotHeader, ttl_leases: &TtlLeases) -> [(&'static [u8], Bucket); 11] {
+fn all_buckets(header: &SnapshotHeader) -> [(&'static [u8], Bucket); 11] {
     let head = &header.head;
     let alarms = head.alarms.iter();
     let alarms = alarms.map(|(alarm, _)| (convert::alarm(alarm).encode_to_vec(), Vec::new()));
-    let leases = head.leases.iter().map(|lease| LeaseRow::of(lease, header.time));
-    let leases = leases.chain(ttl_leases.rows());
-    let leases = leases.map(|row| (row.id.to_be_bytes().to_vec(), row.encode_to_vec()));
     let members = head.members.iter().map(buckets::member);
     let [auth, roles, users] = users::items(&head.auth);
     [
@@ -333,12 +344,18 @@ fn all_buckets(header: &SnapshotHeader, ttl_leases: &TtlLeases) -> [(&'static [u
         // Without a cluster version, etcd of any version accepts the file and sets its own.
         (buckets::CLUSTER, Bucket::InMemory(Vec::new())),
         (buckets::KEY, Bucket::Keys),
-        (buckets::LEASE, sorted(leases)),
+        (buckets::LEASE, Bucket::Leases),
         (buckets::MEMBERS, sorted(members)),
         (buckets::MEMBERS_REMOVED, Bucket::InMemory(Vec::new())),
         (buckets::META, meta(header)),
         (buckets::QUORATE, Bucket::Quorate),
     ]
+}
+
+fn sizes_of(items: impl Iterator<Item = (Vec<u8>, Vec<u8>)>) -> BucketSizes {
+    let mut sizes = BucketSizes::default();
+    items.for_each(|(key, value)| sizes.add(key.len(), value.len()));
+    sizes
 }
 
 fn sorted(items: impl Iterator<Item = (Vec<u8>, Vec<u8>)>) -> Bucket {

@@ -178,7 +178,7 @@ impl FirstState {
         let mut head = Head {
             // Membership and alarms describe the old cluster's machines, so they start afresh.
             members,
-            removed: Vec::new(),
+            removed: Default::default(),
             size,
             ancestry,
             alarms: Vec::new(),
@@ -210,6 +210,5 @@ impl FirstState {
 
 /// Gives each lease its full TTL: its holder could not renew it while the cluster was down.
 pub(crate) fn renew_leases(head: &mut Head) {
-    let running = head.leases.iter_mut().filter(|lease| !lease.is_paused());
-    running.for_each(|lease| lease.ends = None);
+    head.leases.set_ends(|lease| if lease.is_paused() { lease.ends } else { None });
 }

@@ -73,7 +73,8 @@ impl Base {
     /// Gives the requests the memory that a state of `state_bytes` leaves.
     pub(crate) fn resize_pool(&self, state_bytes: u64) {
         let network = &self.process.metrics().network;
-        let used_bytes = state_bytes + network.connections.idle_bytes();
+        let grant_bytes = self.process.metrics().lease_grants.memory_bytes();
+        let used_bytes = state_bytes + grant_bytes + network.connections.idle_bytes();
         let capacity_bytes = self.space.shortages.budget.current().pool_bytes(used_bytes);
         network.memory.configure(capacity_bytes, self.process.request_timeout());
         network.memory.set_requires_login(self.published.identities.is_enabled());

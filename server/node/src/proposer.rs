@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use quorate_audit::{Client, LeaseKeys, PendingWrite, Verdict};
 use quorate_member::admission::{self, Admission, Event, Rejection, Step, Write};
-use quorate_member::{KindSizes, StateLimits};
+use quorate_member::{KindSizes, MemoryRoom, StateLimits};
 use quorate_net::memory::CallMemory;
 use quorate_store::command::{Operation, Proposal, RequestId};
 use quorate_store::{Outcome, Requester};
@@ -163,6 +163,14 @@ impl Proposer {
         let space = &self.base.space;
         let kinds = space.shortages.kinds();
         self.reader.view(|store| space.limits.free_bytes(&kinds, store, growth_bytes)).await
+    }
+
+    /// The room in the smallest voter that this member knows, or else in itself.
+    pub async fn memory_room(&self) -> MemoryRoom {
+        let space = &self.base.space;
+        let voter_bytes = space.shortages.memory_use().voter_state_bytes;
+        let state_bytes = voter_bytes.unwrap_or_else(|| space.shortages.budget.state_bytes());
+        self.reader.view(|store| space.limits.memory_room(store, state_bytes)).await
     }
 
     pub(crate) fn new(reader: Arc<Reader>) -> Arc<Self> {

@@ -7,10 +7,12 @@
 //!
 //! MAINTENANCE-7: history that does not fit into the memory is compacted. Only live keys that do
 //!     not fit raise the alarm, and a large excess of history that cannot be compacted.
+//! MAINTENANCE-9: steps that fit into a [`MemoryRoom`] raise no alarm by themselves, and keys that
+//!     fitted before their deletion fit again, unless the history must be kept.
 //!
 //! Source: docs/decisions/006-full-disk.md.
 
-use quorate_store::Store;
+use quorate_store::{MemoryGrowth, ReplicatedState, Store};
 
 use super::compactor::Demand;
 use super::shortage::{EarlyCompaction, Shortage, can_compact, previous};
@@ -18,7 +20,7 @@ use super::shortage::{EarlyCompaction, Shortage, can_compact, previous};
 /// The approximate memory of the state at the last check, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct MemoryUse {
-    /// The keys and all of their history.
+    /// The whole state.
     pub total_bytes: u64,
     /// The live keys, and an excess of history that this cluster cannot compact.
     pub keys_bytes: u64,
@@ -26,6 +28,37 @@ pub struct MemoryUse {
     pub max_keys_bytes: u64,
     /// The keys have exceeded their limit, and are not yet a tenth below it.
     pub is_full: bool,
+    /// The smallest memory for the state among the voters, as far as this member knows them.
+    pub voter_state_bytes: Option<u64>,
+}
+
+/// How much more the smallest voter can hold before it raises the alarm.
+#[derive(Clone, Copy, Debug)]
+pub struct MemoryRoom {
+    /// In bytes.
+    pub free_bytes: u64,
+    /// Only clients compact, so the history counts like live keys.
+    pub counts_history: bool,
+}
+
+impl MemoryRoom {
+    pub(super) fn new(store: &Store, state_bytes: u64, counts_history: bool) -> Self {
+        let history_bytes = if counts_history { store.history_memory_bytes() } else { 0 };
+        let used_bytes = store.live_memory_bytes() + history_bytes;
+        let free_bytes = MemoryUse::keys_share(state_bytes).saturating_sub(used_bytes);
+        Self { free_bytes, counts_history }
+    }
+
+    /// The room that these steps need at their peak, in bytes (MAINTENANCE-9).
+    pub fn needed_bytes(&self, steps: impl Iterator<Item = MemoryGrowth>) -> u64 {
+        let mut sum = MemoryGrowth::default();
+        let mut peak_live_bytes = 0;
+        for step in steps {
+            sum += step;
+            peak_live_bytes = sum.live_bytes.max(peak_live_bytes);
+        }
+        if self.counts_history { sum.total_bytes } else { peak_live_bytes.cast_unsigned() }
+    }
 }
 
 impl MemoryUse {
@@ -36,7 +69,13 @@ impl MemoryUse {
 
     /// `state_bytes` is this member's memory for the state. With `keeps_history`, only clients
     /// compact.
-    pub(super) fn update(&mut self, store: &Store, state_bytes: u64, keeps_history: bool) {
+    pub(super) fn update(
+        &mut self,
+        state: &ReplicatedState,
+        state_bytes: u64,
+        keeps_history: bool,
+    ) {
+        let store = state.store();
         let mut keys_bytes = store.live_memory_bytes();
         if store.is_purged() && keeps_history {
             keys_bytes += store.history_memory_bytes();
@@ -47,7 +86,13 @@ impl MemoryUse {
         let max_keys_bytes = Self::keys_share(state_bytes);
         let margin = if self.is_full { max_keys_bytes / 10 } else { 0 };
         let is_full = keys_bytes > max_keys_bytes - margin;
-        *self = Self { total_bytes: store.memory_bytes(), keys_bytes, max_keys_bytes, is_full };
+        *self = Self {
+            total_bytes: state.memory_bytes(),
+            keys_bytes,
+            max_keys_bytes,
+            is_full,
+            ..*self
+        };
     }
 }
 

@@ -637,8 +637,8 @@ fn the_lower_limit_on_history_is_named_as_the_cause() {
         Some(memory::demand(state.store(), state_bytes, history_bytes)?.compaction.shortage)
     };
     assert_eq!(cause(u64::MAX, 61_000), None);
-    assert_eq!(cause(u64::MAX, 50_000), Some(Shortage::History));
-    assert_eq!(cause(45_000, 50_000), Some(Shortage::Memory));
+    assert_eq!(cause(u64::MAX, 45_000), Some(Shortage::History));
+    assert_eq!(cause(40_000, 45_000), Some(Shortage::Memory));
 }
 
 #[test]
@@ -663,7 +663,7 @@ fn write_within_memory(
 ) {
     for key in keys {
         apply(state, put(&key.to_string(), 1));
-        usage.update(state.store(), STATE_BYTES, false);
+        usage.update(state, STATE_BYTES, false);
         if let Some(demand) = memory::demand(state.store(), STATE_BYTES, u64::MAX) {
             apply(state, Some(demand.compaction.operation()));
             while state.purge(100) {}
@@ -688,14 +688,14 @@ fn maintenance_7_history_takes_the_memory_that_the_keys_leave() {
 fn maintenance_7_the_memory_is_full_only_while_the_live_keys_do_not_fit() {
     let mut state = ReplicatedState::default();
     let mut usage = MemoryUse::default();
-    write_within_memory(&mut state, &mut usage, 1_000..1_970);
+    write_within_memory(&mut state, &mut usage, 1_000..2_015);
     assert!(usage.is_full);
     // Without a purge.
     for (end, is_full) in [("1020", true), ("1150", false)] {
         let range = KeyRange::from_parts("1000".into(), end.into());
         let prev_kv = false;
         apply(&mut state, Some(Operation::DeleteRange(DeleteRange { range, prev_kv })));
-        usage.update(state.store(), STATE_BYTES, false);
+        usage.update(&state, STATE_BYTES, false);
         assert_eq!(usage.is_full, is_full);
     }
 }
@@ -705,12 +705,12 @@ fn history_that_must_be_kept_fills_the_memory_until_a_client_compacts_it() {
     let mut state = ReplicatedState::default();
     let mut usage = MemoryUse::default();
     (0..5_000).for_each(|_| apply(&mut state, put("key", 1)));
-    usage.update(state.store(), STATE_BYTES, true);
+    usage.update(&state, STATE_BYTES, true);
     assert!(usage.is_full);
     let revision = state.store().revision().to_wire();
     apply(&mut state, Some(Operation::Compact { revision }));
     while state.purge(100) {}
-    usage.update(state.store(), STATE_BYTES, true);
+    usage.update(&state, STATE_BYTES, true);
     assert!(!usage.is_full);
 }
 

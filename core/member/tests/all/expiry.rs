@@ -104,6 +104,20 @@ impl Leader {
     }
 }
 
+#[test]
+fn footprint_1_leases_are_counted_with_their_timers() {
+    for count in [2_000, 20_000] {
+        let mut leader = Leader::start();
+        for first in (1..=count).step_by(100) {
+            leader.write((first..first + 100).map(|id| Operation::LeaseGrant { id, ttl_s: 600 }));
+        }
+        let counted = leader.state_machine.state().memory_bytes();
+        let real = crate::allocator::held_bytes(leader);
+        println!("{count} leases with timers: counted {counted}, allocated {real}");
+        assert!(counted.abs_diff(real) <= real / 5, "counted {counted}, allocated {real}");
+    }
+}
+
 fn put(key: String, lease: i64) -> Operation {
     Operation::Put(Put {
         key: key.into(),

@@ -1,5 +1,7 @@
 //! Tests one member's state machines through their inputs and effects.
 
+#[path = "../../../store/tests/all/allocator.rs"]
+mod allocator;
 mod cold;
 mod common;
 mod expiry;

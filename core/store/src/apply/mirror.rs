@@ -89,7 +89,7 @@ impl Store {
         // The source may still renew the copied leases, so they are paused (MIRROR-3). A cancelled
         // return pauses nothing new: its clients have never left.
         let pauses = attempt > 0 && !mirror.is_frozen;
-        for lease in self.lease_times().collect::<Vec<_>>() {
+        for lease in self.lease_times.clone().iter() {
             let mut is_paused = pauses || lease.is_paused();
             if planted!(CopiedLeasesExpire) {
                 is_paused = lease.is_paused();

@@ -9,11 +9,7 @@ use crate::{ClusterTime, Lease, LeaseTime};
 impl Store {
     /// The leases without their keys, by id.
     pub fn lease_times(&self) -> impl Iterator<Item = LeaseTime> {
-        self.leases.iter().map(|(id, lease)| LeaseTime {
-            id: *id,
-            ttl_s: lease.ttl_s,
-            ends: lease.ends,
-        })
+        self.lease_times.iter()
     }
 
     /// The leases whose time runs: see [`Self::is_time_running`].
@@ -30,6 +26,7 @@ impl Store {
         }
         let keys = BTreeSet::new();
         self.leases.insert(id, Lease { ttl_s, ends, keys });
+        self.lease_times.insert(time);
         self.live_bytes += LEASE_BYTES;
         self.digest = self.digest.wrapping_add(time.digest());
         true
@@ -37,6 +34,7 @@ impl Store {
 
     pub(crate) fn take_lease(&mut self, id: i64) -> Option<Lease> {
         let lease = self.leases.remove(&id)?;
+        self.lease_times.remove(id);
         self.subtract_bytes(LEASE_BYTES);
         let ttl_s = lease.ttl_s;
         let ends = lease.ends;
@@ -51,6 +49,7 @@ impl Store {
         let lease = self.leases.get_mut(&id)?;
         let ttl_s = lease.ttl_s;
         let before = core::mem::replace(&mut lease.ends, ends);
+        self.lease_times.insert(LeaseTime { id, ttl_s, ends });
         // The end is part of the lease's digest.
         let digest = |ends| LeaseTime { id, ttl_s, ends }.digest();
         self.digest = self.digest.wrapping_sub(digest(before));

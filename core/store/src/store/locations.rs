@@ -1,7 +1,12 @@
 //! Where the stored values are in this member's log. Not part of the replicated state.
 
+use alloc::vec::Vec;
+
 use super::Store;
 use crate::{LogPosition, Revision, Value, ValueAt};
+
+/// The capacity that the list of unsynced versions keeps after a burst of writes.
+const MAX_IDLE_UNSYNCED: usize = 4_096;
 
 impl Store {
     pub(crate) fn moved(&mut self, key: &[u8], revision: Revision, to: ValueAt) {
@@ -36,6 +41,9 @@ impl Store {
             *segment_bytes.entry(at.segment).or_default() += at.copy_bytes(key);
             false
         });
+        if self.unsynced.is_empty() && self.unsynced.capacity() > MAX_IDLE_UNSYNCED {
+            self.unsynced = Vec::new();
+        }
     }
 
     pub(super) fn forget_bytes(&mut self, key: &[u8], at: &ValueAt) {

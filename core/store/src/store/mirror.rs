@@ -50,8 +50,7 @@ impl Store {
     /// Whether a directory or a TTL of v2 exists, which etcd's v3 API cannot write.
     pub fn has_v2_nodes(&self) -> bool {
         let mut dirs = self.dirs.range((Bound::Unbounded, Bound::Unbounded));
-        self.deadlines.len() + self.paused_ttls() > 0
-            || dirs.any(|(_, chain)| chain.live().is_some())
+        self.deadline_count() > 0 || dirs.any(|(_, chain)| chain.live().is_some())
     }
 
     /// Refuses a command that would make a mirror differ from its source.

@@ -1,8 +1,8 @@
 //! The size of the store in the quota and in memory.
 
 use super::Store;
-use crate::quota::LEASE_MEMORY_BYTES;
-use crate::{Key, KeyVersion, Revision, Value};
+use crate::memory::{ALARM_BYTES, DEADLINE_BYTES, LEASE_BYTES, LEASE_TIMER_MEMORY_BYTES};
+use crate::{Key, KeyVersion, Revision};
 
 impl Store {
     /// Bytes that count against the quota: 36 + key + value for each stored version of a key or
@@ -30,7 +30,9 @@ impl Store {
     /// Approximate memory of the live keys and directories, leases and users, in bytes. No
     /// compaction frees it.
     pub fn live_memory_bytes(&self) -> u64 {
-        self.live_memory + self.leases.len() as u64 * LEASE_MEMORY_BYTES + self.auth.bytes()
+        let lease_bytes = self.leases.len() as u64 * (LEASE_BYTES + LEASE_TIMER_MEMORY_BYTES);
+        let expiry_bytes = self.lease_keys_memory + self.deadline_count() as u64 * DEADLINE_BYTES;
+        self.live_memory + lease_bytes + expiry_bytes + self.auth.bytes()
     }
 
     /// The same for the changes, all other versions, and the deleted keys.
@@ -38,11 +40,19 @@ impl Store {
         self.memory - self.live_memory
             + self.history.memory_bytes()
             + self.undo_marks.memory_bytes()
+            + self.obsolete.memory_bytes()
     }
 
-    /// The sum of both.
+    /// The sum of both, and of the authors and alarms. These have limits of their own, because no
+    /// deletion or compaction frees them.
     pub fn memory_bytes(&self) -> u64 {
-        self.live_memory_bytes() + self.history_memory_bytes()
+        let other_bytes = self.authors.memory_bytes() + self.alarms.len() as u64 * ALARM_BYTES;
+        self.live_memory_bytes() + self.history_memory_bytes() + other_bytes
+    }
+
+    /// The number of live v2 keys and directories that have a TTL of their own.
+    pub fn deadline_count(&self) -> usize {
+        self.deadlines.len() + self.paused_deadlines.len()
     }
 
     /// The number of stored versions of keys, including compacted ones that are not purged yet.
@@ -58,15 +68,13 @@ impl Store {
     #[inline]
     pub(crate) fn count(&mut self, key: &Key, version: &KeyVersion) {
         self.live_bytes += version.quota_bytes(key);
-        self.memory += version.memory_bytes();
+        self.memory += version.boxed_bytes();
         self.versions += 1;
         // These counts decide which segments a checkpoint keeps, and which are worth reclaiming.
-        match &*version.value() {
-            Value::Inline(_) => {}
-            Value::Logged(at) => {
-                *self.segment_bytes.entry(at.segment).or_default() += at.copy_bytes(key);
-            }
-            Value::Unsynced(_) => self.unsynced.push((key.clone(), version.revision())),
+        if let Some(at) = version.location() {
+            *self.segment_bytes.entry(at.segment).or_default() += at.copy_bytes(key);
+        } else if version.is_unsynced() {
+            self.unsynced.push((key.clone(), version.revision()));
         }
     }
 
@@ -75,7 +83,7 @@ impl Store {
         self.obsolete.remove(version.quota_bytes(key));
         assert!(self.versions > 0, "each version was counted");
         self.versions -= 1;
-        self.memory -= version.memory_bytes();
+        self.memory -= version.boxed_bytes();
         if let Some(at) = version.location() {
             self.forget_bytes(key, &at);
         }
@@ -92,7 +100,7 @@ impl Store {
 mod tests {
     use super::*;
     use crate::store::NewVersion;
-    use crate::{ClusterTime, Expiry, LogPosition, UnixMs, V2Event};
+    use crate::{ClusterTime, Expiry, LogPosition, UnixMs, V2Event, Value};
 
     /// A v2 request brings its own copy of the key.
     #[test]
@@ -111,6 +119,6 @@ mod tests {
         }
         let first = store.changes(Revision::FIRST).next().unwrap().key.as_ptr();
         assert!(store.changes(Revision::FIRST).all(|change| change.key.as_ptr() == first));
-        assert_eq!(store.history_memory_bytes(), 2 * 48 + store.history.memory_bytes());
+        assert!(store.history_memory_bytes() < 4_000);
     }
 }

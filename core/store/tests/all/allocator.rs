@@ -10,6 +10,8 @@ static ALLOCATOR: Counting = Counting;
 thread_local! {
     /// Bytes allocated minus bytes freed since the start of a measurement, and their maximum.
     static BYTES: Cell<(isize, isize)> = const { Cell::new((0, 0)) };
+    /// Bytes freed since the start of a measurement, as the server's allocator would have held them.
+    static FREED_BYTES: Cell<u64> = const { Cell::new(0) };
 }
 
 /// Runs `work`, and returns by how many bytes this thread's memory grew at most meanwhile.
@@ -17,6 +19,20 @@ pub(crate) fn measure_peak<T>(work: impl FnOnce() -> T) -> (T, usize) {
     BYTES.set((0, 0));
     let result = work();
     (result, BYTES.get().1.cast_unsigned())
+}
+
+/// Drops `value`, and returns the memory that only it has held, in bytes.
+pub(crate) fn held_bytes<T>(value: T) -> u64 {
+    FREED_BYTES.set(0);
+    drop(value);
+    FREED_BYTES.get()
+}
+
+/// The size of mimalloc's blocks for `bytes`: 8, multiples of 16 up to 128, and then four sizes for
+/// each power of two.
+fn block_bytes(bytes: usize) -> u64 {
+    let step = if bytes <= 8 { 8 } else { (bytes.next_power_of_two() / 8).max(16) };
+    bytes.next_multiple_of(step) as u64
 }
 
 struct Counting;
@@ -37,6 +53,7 @@ unsafe impl GlobalAlloc for Counting {
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
         count(0, layout.size());
+        FREED_BYTES.set(FREED_BYTES.get().saturating_add(block_bytes(layout.size())));
         unsafe { System.dealloc(pointer, layout) }
     }
 

@@ -3,6 +3,7 @@
 mod allocator;
 mod digest;
 mod extremes;
+mod footprint;
 mod formats;
 mod hostile;
 mod mirror;

@@ -76,7 +76,9 @@ pub fn refused(refusal: Refusal) -> Status {
             return Reason::NoSpace.attach(Status::resource_exhausted(refusal.to_string()));
         }
         R::Corrupt => (Code::DataLoss, "corrupt cluster"),
-        R::NoClusterSize => return Status::failed_precondition(refusal.to_string()),
+        R::NoClusterSize | R::MembersTooLarge(_) | R::TooManyAlarms(_) => {
+            return Status::failed_precondition(refusal.to_string());
+        }
         R::Auth(refusal) => return auth(refusal),
         R::Mirror(refusal) => return mirror(&refusal),
         // Only members register themselves, never through this API.

@@ -153,6 +153,7 @@ async fn change(
         Refusal::MemberRemoved { id } if is_removal => {
             V2Error(410, format!("Member permanently removed: {id:x}"))
         }
+        refusal @ Refusal::MembersTooLarge(_) => V2Error(400, refusal.to_string()),
         refusal => V2Error::not_changed(refusal),
     })?;
     if let Some(added) = added {

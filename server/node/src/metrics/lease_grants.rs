@@ -14,8 +14,10 @@ use quorate_store::Requester;
 use super::origin::Origin;
 use crate::mutex::Mutex;
 
-/// Further grants are not remembered. Each takes about 100 bytes.
+/// Further grants are not remembered.
 const MAX_GRANTS: usize = 1 << 16;
+/// The memory of a grant, in a node that is about half full, in bytes.
+const GRANT_BYTES: usize = 2 * size_of::<(i64, Grant)>();
 /// The number of leases that one call of [`LeaseGrants::sweep`] looks up.
 const SWEEP_STEP: usize = 1_024;
 
@@ -59,6 +61,11 @@ impl LeaseGrants {
         for lease in ended {
             table.by_lease.remove(&lease);
         }
+    }
+
+    /// Approximate memory, in bytes. The state does not count it, because only this member has it.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        (self.0.lock().by_lease.len() * GRANT_BYTES) as u64
     }
 
     /// The grant of a lease, if this member has served it.
