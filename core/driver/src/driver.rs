@@ -12,6 +12,7 @@ use quorate_planted::{planted, test_assert};
 use quorate_store::{Alarm, AlarmBy, AlarmKind, LastWrites, Operation};
 
 use crate::connections::Connections;
+use crate::growth::Growth;
 use crate::host::{Event, Host, Turn};
 use crate::job::{BackgroundJob, DefragJob, Finished, Kind, Outcome, ReclaimJob, SaveJob};
 use crate::joins::Joins;
@@ -64,8 +65,7 @@ pub struct Driver {
     /// Ticks for which the purge has been blocked; `None` if it is not.
     purge_blocked_ticks: Option<u64>,
     throttle: Throttle,
-    /// The length of the entries that were applied since the last decision of `maintenance`.
-    applied_bytes: u64,
+    growth: Growth,
     /// Results of tasks that needed no job, for the next turn.
     done: Vec<Done>,
     problems: Vec<Problem>,
@@ -118,7 +118,7 @@ impl Driver {
             reclaim: None,
             purge_blocked_ticks: None,
             throttle: Throttle::default(),
-            applied_bytes: 0,
+            growth: Growth::default(),
             done: Vec::new(),
             problems: Vec::new(),
             first_dial_ticks: settings.ticks(settings.election_ms),
@@ -170,11 +170,11 @@ impl Driver {
         if turn.is_tick {
             self.tick(host)?;
         }
-        // Within one tick, fast writes could fill a small memory.
-        let has_grown =
-            (self.throttle.state_bytes).is_some_and(|bytes| self.applied_bytes > bytes / 8);
+        let has_grown = self.throttle.state_bytes.is_some_and(|state_bytes| {
+            let measure = || host.read(|state_machine| state_machine.state().memory_bytes());
+            self.growth.is_check_due(state_bytes, measure)
+        });
         if turn.is_tick || has_grown || host.has_refusals() {
-            self.applied_bytes = 0;
             self.propose_maintenance(host)?;
         }
         let is_due = self.schedule(host, turn.finished)?;
@@ -260,6 +260,7 @@ impl Driver {
         });
         operations.extend(compaction.iter().map(EarlyCompaction::operation));
         let memory = maintenance.memory_use();
+        self.growth = Growth::since(memory.total_bytes);
         let kinds = maintenance.kinds();
         host.report(Event::Resources { memory, kinds, compaction });
         for operation in operations {
@@ -337,8 +338,7 @@ impl Driver {
         match effect {
             Effect::Persist(persist) => host.log(LogRequest::Persist(persist)),
             Effect::Apply(batch) => {
-                self.applied_bytes +=
-                    batch.iter().map(|entry| entry.data.len() as u64).sum::<u64>();
+                self.growth.add_entries(batch.iter().map(|entry| entry.data.len() as u64).sum());
                 host.apply(batch, out)?;
             }
             Effect::Send { member, frame } => host.send(member, frame),

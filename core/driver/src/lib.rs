@@ -45,6 +45,7 @@
 
 mod connections;
 mod driver;
+mod growth;
 mod host;
 mod job;
 mod joins;
