@@ -123,3 +123,21 @@ pub(super) fn demand(store: &Store, state_bytes: u64, history_bytes: u64) -> Opt
     let is_urgent = bytes.saturating_sub(free_bytes / 8) > free_bytes;
     Some(Demand { compaction: EarlyCompaction { revision, shortage }, is_urgent })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn maintenance_9_steps_need_room_for_their_peak_or_for_all_their_history() {
+        let growth = |live_bytes| MemoryGrowth { live_bytes, total_bytes: 1_000 };
+        let needed = |counts_history, steps: [i64; 3]| {
+            let room = MemoryRoom::new(&Store::default(), 8_000, counts_history);
+            assert_eq!(room.free_bytes, 7_000);
+            room.needed_bytes(steps.into_iter().map(growth))
+        };
+        assert_eq!(needed(false, [500, 200, -700]), 700);
+        assert_eq!(needed(false, [-700, 500, 100]), 0);
+        assert_eq!(needed(true, [-700, 500, 100]), 3_000);
+    }
+}
