@@ -28,6 +28,7 @@ const FILES: &[&str] = &[
     "core/stream/src/span.rs",
     "core/stream/src/tree_hub.rs",
     "core/stream/src/tree_watch.rs",
+    "core/stream/src/user_index.rs",
     "core/stream/src/watch_stream.rs",
     "core/stream/src/watcher.rs",
     "server/audit/src/queue.rs",

@@ -190,7 +190,7 @@ pub fn alarm_kind(number: i32) -> Option<AlarmKind> {
 }
 
 /// Converts a permission of a role to the message that is used on the wire and in etcd's database.
-pub fn permission(range: &KeyRange, access: &Access) -> Permission {
+pub fn permission(range: &KeyRange, access: Access) -> Permission {
     let perm_type = match (access.read, access.write) {
         (_, false) => Type::Read,
         (false, true) => Type::Write,

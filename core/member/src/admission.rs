@@ -10,7 +10,8 @@
 //! 3. Space. A write that makes the state grow is refused if the quota or the memory is full, the
 //!    disk is down to its reserve, or any member has raised the NOSPACE alarm. [`Maintenance`]
 //!    raises and clears that. The quota has a reserve for some writes: see
-//!    `maintenance::quota`. It never refuses the renewal of a v2 TTL.
+//!    `maintenance::quota`. It never refuses the renewal of a v2 TTL. Only memory limits users and
+//!    roles, as etcd accepts them with a full quota.
 //! 4. Room among the writes in flight ([`Queue`]). They reach the log even if the disk fills up
 //!    meanwhile, so they must fit into the reserve: docs/decisions/006-full-disk.md. Further writes
 //!    wait in line.
@@ -35,6 +36,8 @@
 //! ADMISSION-7: a write is refused for a full queue only after its timeout, or if the writes that
 //!     wait have used up their memory. They are admitted in the order of their arrival.
 //! ADMISSION-8: a full quota ends no lock of v2.
+//! ADMISSION-9: users and roles do not outgrow the memory of a voter, not even in a burst. A change
+//!     that adds no memory to them is never refused for space.
 //!
 //! [`Maintenance`]: crate::Maintenance
 
@@ -43,13 +46,14 @@ use std::time::Duration;
 
 use quorate_log::ReserveState;
 use quorate_planted::planted;
+use quorate_store::auth::MAX_GROWTH_FACTOR;
 use quorate_store::command::{Proposal, RequestId};
 use quorate_store::{
     AlarmBy, AlarmKind, Cost, CostLimits, Operation, Refusal, ReplicatedState, Requester, Store,
     UnixMs,
 };
 
-use crate::maintenance::{KindSizes, Space, StateLimits, limits_cluster};
+use crate::maintenance::{KindSizes, MemoryUse, Space, StateLimits, limits_cluster};
 
 /// How long a refused write waits for its alarm. A member proposes at most one alarm per second.
 const ALARM_TIMEOUT: Duration = Duration::from_secs(3);
@@ -60,6 +64,9 @@ const IN_FLIGHT_PART_OF_QUOTA: usize = 32;
 const MIN_IN_FLIGHT_BYTES: usize = 16 << 10;
 /// The longest write that can have raised an alarm for the quota.
 const MAX_WRITE_BYTES: u64 = 32 << 20;
+/// Users and roles may take this part of the memory for keys even if the keys have filled it, so
+/// that an operator can still add a user or grant a permission.
+const AUTH_PART_OF_MEMORY: u64 = 64;
 /// The memory of a waiting request without its command, in bytes.
 pub const REQUEST_BYTES: u64 = 2 << 10;
 
@@ -88,6 +95,8 @@ pub trait Host {
     fn is_memory_full(&self) -> bool;
     /// Its writes in flight, as this write sees them.
     fn queue(&self) -> Queue;
+    /// See [`crate::MemoryUse::voter_state_bytes`].
+    fn voter_state_bytes(&self) -> Option<u64>;
     /// See [`crate::Maintenance::kinds`].
     fn kinds(&self) -> Arc<KindSizes>;
     /// The time since the first [`Admission::step`] of this write.
@@ -184,7 +193,18 @@ impl Admission {
             return step;
         }
         let queue = host.queue();
-        if queue.admits(write.operation) {
+        let mut is_admitted = queue.admits(write.operation);
+        let auth_bytes = write.operation.auth_growth_bytes(state.store().auth());
+        if auth_bytes > 0 {
+            let Some(spare_bytes) = free_auth_bytes(state, host).checked_sub(auth_bytes) else {
+                let refusal = Step::Refuse(Rejection::Store(Refusal::AuthMemoryFull));
+                return self.catch_up(write).unwrap_or(refusal);
+            };
+            // The state does not count the writes in flight yet. If they could take that memory,
+            // this one waits for them (ADMISSION-9).
+            is_admitted &= queue.max_growth_bytes() <= spare_bytes;
+        }
+        if is_admitted {
             return Step::Admit;
         }
         // The queue is full, so the write waits, and its memory counts meanwhile (ADMISSION-7).
@@ -343,6 +363,21 @@ impl Admission {
     }
 }
 
+/// The memory by which users and roles may still grow, in bytes (ADMISSION-9).
+#[cold]
+fn free_auth_bytes(state: &ReplicatedState, host: &impl Host) -> u64 {
+    let Some(max_bytes) = host.voter_state_bytes().map(MemoryUse::keys_share) else {
+        return u64::MAX;
+    };
+    let store = state.store();
+    let reserved_bytes = max_bytes / AUTH_PART_OF_MEMORY;
+    let free_reserved_bytes = reserved_bytes.saturating_sub(store.auth().memory_bytes());
+    if host.is_memory_full() && limits_cluster(state, host.member_id()) {
+        return free_reserved_bytes;
+    }
+    max_bytes.saturating_sub(store.live_memory_bytes()).max(free_reserved_bytes)
+}
+
 /// Whether a write renews a v2 TTL, and only the quota has no space for it (ADMISSION-8).
 #[cold]
 fn is_renewal_at_full_quota(
@@ -464,6 +499,11 @@ impl Queue {
     #[inline]
     pub fn max_bytes(&self) -> usize {
         self.limits.max_cluster_bytes / (1 + self.peers)
+    }
+
+    /// The most memory that the writes in flight add to the state if each member has as many.
+    fn max_growth_bytes(&self) -> u64 {
+        MAX_GROWTH_FACTOR * (self.bytes * (1 + self.peers)) as u64
     }
 
     /// Whether one more write may be in flight.

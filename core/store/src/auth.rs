@@ -10,29 +10,44 @@
 //! USER-2: the rights of a user are always the union of the permissions of all their roles.
 //! USER-3: a client without a user name has the role guest only in v2, and only if v2 has enabled
 //! auth, and v3 has not enabled it since.
+//! USER-4: a clone shares all users and roles, and a change copies only the paths to what it
+//! changes. So checkpoints and snapshots take no copy of them.
 //!
 //! Source: docs/spec/v3-api.md §2.10, one-store.md M12.
 
 mod change;
 mod difference;
+mod index;
+mod permission;
 mod reply;
+mod restriction;
 mod rights;
+mod role;
+mod set;
 mod size;
+mod table;
 pub mod tree;
 mod update;
+mod user;
 mod wire;
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::sync::Arc;
-use alloc::vec::Vec;
 
-use crate::{KeyRange, KeySet};
+use index::{Grant, RolePermission};
+use set::Set;
 
 pub use crate::refusal::AuthRefusal as Refusal;
 pub use change::Change;
-pub use reply::{HashedLogin, Login, Reply};
-pub use size::size_bytes;
+pub use permission::Access;
+pub use reply::{HashedLogin, Login, Reply, RoleList};
+pub use restriction::Restricted;
+pub use rights::{OwnedRights, Rights};
+pub use role::Role;
+pub use size::MAX_GROWTH_FACTOR;
+pub use table::Table;
+pub use user::{RoleNames, User};
+pub(crate) use wire::RowCursor;
 
 /// The name of the user and of the role with all permissions.
 pub const ROOT: &str = "root";
@@ -58,7 +73,7 @@ pub enum Requester {
     },
 }
 
-/// Users and roles.
+/// Users and roles. A clone takes constant time (USER-4).
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Auth {
     enabled: bool,
@@ -70,16 +85,14 @@ pub struct Auth {
     since: u64,
     /// Whether v2 has changed users or roles before.
     seen_by_tree: bool,
-    users: BTreeMap<String, User>,
-    roles: BTreeMap<String, Role>,
-    /// The rights of the role guest.
-    guest: Rights,
-    /// The same without the permission that v2 generates.
-    guest_grants: Rights,
-    /// Length of the rows of users and roles, which counts against the quota.
-    bytes: u64,
-    /// Sum of the digests of these rows.
-    digest: u64,
+    users: Table<User>,
+    roles: Table<Role>,
+    /// The roles of all users, by role.
+    grants: Set<Grant>,
+    /// The permissions of all roles, by range.
+    permissions: Set<RolePermission>,
+    /// The role guest without the permission that v2 generates.
+    guest_grants: Role,
 }
 
 impl Default for Auth {
@@ -90,46 +103,13 @@ impl Default for Auth {
             revision: 1,
             since: 0,
             seen_by_tree: false,
-            users: BTreeMap::new(),
-            roles: BTreeMap::new(),
-            guest: Rights::default(),
-            guest_grants: Rights::default(),
-            digest: 0,
-            bytes: 0,
+            users: Table::default(),
+            roles: Table::default(),
+            grants: Set::default(),
+            permissions: Set::default(),
+            guest_grants: Role::new(),
         }
     }
-}
-
-/// A user.
-#[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct User {
-    /// The bcrypt hash of the password; `None` if the user can never have one.
-    pub password: Option<String>,
-    /// The user's roles. v2 may have deleted or never created some of them.
-    pub roles: BTreeSet<String>,
-    /// The auth revision at which the password was set. Earlier logins are invalid.
-    since: u64,
-    rights: Rights,
-}
-
-/// The permissions of a role, by range.
-pub type Role = BTreeMap<KeyRange, Access>;
-
-/// The permitted access to a range. At least one field is true.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub struct Access {
-    /// Read keys and values.
-    pub read: bool,
-    /// Put and delete.
-    pub write: bool,
-}
-
-/// The rights of a user.
-#[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct Rights {
-    everything: bool,
-    read: KeySet,
-    write: KeySet,
 }
 
 impl Auth {
@@ -145,7 +125,6 @@ impl Auth {
         let revision = revision.min(crate::Revision::MAX_ASSIGNED.get());
         let mut auth =
             Self { enabled, revision: revision.max(1), since: revision, ..Self::default() };
-        // Roles first: a user's rights are computed from them.
         for (name, role) in roles {
             auth.set_role(&name, Some(role));
         }
@@ -165,7 +144,9 @@ impl Auth {
     /// Takes the users and roles of another store, and ends all logins.
     pub(crate) fn replace(&mut self, other: Self) {
         // A new auth revision, so that no login of the replaced users stays valid.
-        *self = Self::imported(other.enabled, self.revision + 1, other.roles, other.users);
+        let head = Self::imported(other.enabled, self.revision + 1, [], []);
+        let Self { users, roles, grants, permissions, guest_grants, .. } = other;
+        *self = Self { users, roles, grants, permissions, guest_grants, ..head };
     }
 
     /// Whether there are no users and no roles.
@@ -188,12 +169,6 @@ impl Auth {
         if self.has_guests { Requester::Guest } else { Requester::Anonymous }
     }
 
-    /// The rights of a guest to the keys of v3 (GUEST-1); `None` if `requester` is not treated as a
-    /// guest.
-    pub fn guest_grants(&self, requester: &Requester) -> Option<&Rights> {
-        (self.enabled && *requester == Requester::Guest).then_some(&self.guest_grants)
-    }
-
     /// The auth revision: 1 in a fresh store.
     pub fn revision(&self) -> u64 {
         self.revision
@@ -206,26 +181,28 @@ impl Auth {
     }
 
     /// The users, by name.
-    pub fn users(&self) -> &BTreeMap<String, User> {
+    pub fn users(&self) -> &Table<User> {
         &self.users
     }
 
     /// The roles, by name. The role root need not be among them.
-    pub fn roles(&self) -> &BTreeMap<String, Role> {
+    pub fn roles(&self) -> &Table<Role> {
         &self.roles
     }
 
     /// The user's roles that exist; the role root always does.
-    pub fn present_roles<'a>(&'a self, user: &'a User) -> impl Iterator<Item = &'a String> {
-        let is_there = |role: &&String| *role == ROOT || self.roles.contains_key(*role);
-        user.roles.iter().filter(is_there)
+    pub fn present_roles<'a>(&'a self, user: &'a User) -> impl Iterator<Item = &'a str> {
+        user.roles.iter().filter(|role| *role == ROOT || self.roles.contains_key(role))
     }
 
     /// Whether a login of this auth revision is still valid.
     pub fn is_logged_in(&self, name: &str, revision: u64) -> bool {
-        let user = self.users.get(name);
+        self.users.get(name).is_some_and(|user| self.is_login_valid(user, revision))
+    }
+
+    fn is_login_valid(&self, user: &User, revision: u64) -> bool {
         // Disabling auth ends all logins, and a new password those of one user (USER-1).
-        revision >= self.since && user.is_some_and(|user| revision >= user.since)
+        revision >= self.since && revision >= user.since
     }
 
     /// The contribution to [`crate::Store::digest`].
@@ -234,56 +211,26 @@ impl Auth {
     }
 
     pub(crate) fn digest_with_guests(&self, has_guests: bool) -> u64 {
-        let head = (*self != Self::default()).then(|| digest_of(&self.head_row(has_guests)));
-        self.digest.wrapping_add(head.unwrap_or(0))
-    }
-
-    /// Bytes that count against the quota.
-    pub fn bytes(&self) -> u64 {
-        self.bytes
-    }
-
-    fn add_row(&mut self, row: &[u8]) {
-        // A sum does not depend on the order of changes, and a row can be subtracted again.
-        self.digest = self.digest.wrapping_add(digest_of(row));
-        self.bytes += row.len() as u64;
-    }
-
-    /// Subtracts the row of a user or role that was removed.
-    fn remove_row(&mut self, row: &[u8]) {
-        assert!(self.bytes >= row.len() as u64, "the row was counted");
-        self.digest = self.digest.wrapping_sub(digest_of(row));
-        self.bytes -= row.len() as u64;
-        let is_empty = self.is_empty();
-        assert_eq!(self.bytes == 0, is_empty, "bytes are those of all rows");
-        assert!(self.digest == 0 || !is_empty, "the digest is of all rows");
-    }
-
-    /// Removes a role from all users.
-    fn strip_role(&mut self, role: &str) {
-        // Collect first: `set_user` changes the map.
-        let users = self.users.iter();
-        let users = users.filter(|(_, user)| user.roles.contains(role));
-        let users: Vec<_> = users.map(|(name, user)| (name.clone(), user.clone())).collect();
-        for (name, mut user) in users {
-            user.roles.remove(role);
-            self.set_user(&name, Some(user));
+        if self.is_default() {
+            return 0;
         }
-    }
-}
-
-impl User {
-    /// A user with this password hash; without one, the user can never log in with a password.
-    pub fn new(password: Option<String>, roles: impl IntoIterator<Item = String>) -> Self {
-        Self { password, roles: roles.into_iter().collect(), ..Self::default() }
+        let head = xxhash_rust::xxh3::xxh3_64(&self.head_row(has_guests));
+        self.rows_digest().wrapping_add(head)
     }
 
-    /// The auth revision at which the password was set; 0 for an imported user.
-    pub fn password_revision(&self) -> u64 {
-        self.since
+    /// The sum of the digests of the rows of users and roles.
+    fn rows_digest(&self) -> u64 {
+        self.users.digest.wrapping_add(self.roles.digest)
     }
-}
 
-fn digest_of(row: &[u8]) -> u64 {
-    xxhash_rust::xxh3::xxh3_64(row)
+    /// Whether it equals [`Self::default`]. Members ask after each log entry.
+    fn is_default(&self) -> bool {
+        let has_head = self.enabled || self.revision != 1 || self.since != 0 || self.seen_by_tree;
+        !has_head && self.is_empty()
+    }
+
+    /// Bytes that count against the quota: the length of the rows of users and roles.
+    pub fn bytes(&self) -> u64 {
+        self.users.row_bytes + self.roles.row_bytes
+    }
 }

@@ -1,21 +1,17 @@
-//! Sets of keys, stored as disjoint intervals: for example, the keys that a txn deletes or that a
-//! user may read.
+//! Sets of keys, stored as disjoint intervals: the keys that a txn deletes.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use core::ops::Bound;
 
-use crate::{Key, KeyEnd, KeyRange};
+use crate::{KeyEnd, KeyRange};
 
 /// Maps the start of each interval to its exclusive end, `None` for an interval without an end.
-/// Intervals are merged, so looking up a key or a range takes a single search.
+/// Intervals are merged, so looking up a key takes a single search.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct KeySet(BTreeMap<Bytes, Option<Bytes>>);
 
 impl KeySet {
-    /// The empty set.
-    pub const EMPTY: Self = Self(BTreeMap::new());
-
     /// Adds the keys of `range`.
     pub fn add(&mut self, range: &KeyRange) {
         if range.is_empty() {
@@ -70,34 +66,6 @@ impl KeySet {
         self.end_of(key).is_some()
     }
 
-    /// Whether it contains all of `range`. For an empty range, whether it contains the start key.
-    pub fn covers(&self, range: &KeyRange) -> bool {
-        // Touching intervals are merged, so a covered range lies within the one that has its start.
-        let covered = |end: &Option<Bytes>| match &range.end {
-            KeyEnd::Point => true,
-            KeyEnd::Before(range_end) => end.as_ref().is_none_or(|end| range_end <= end),
-            KeyEnd::Open => end.is_none(),
-        };
-        self.end_of(&range.start).is_some_and(covered)
-    }
-
-    /// Whether it contains all `keys`. Takes one search per interval, not per key.
-    pub(crate) fn contains_all(&self, keys: &BTreeSet<Key>) -> bool {
-        let mut next = keys.first();
-        while let Some(key) = next {
-            match self.end_of(key) {
-                None => return false,
-                Some(None) => return true,
-                Some(Some(end)) => {
-                    // All keys up to the end of this interval are covered. Continue after it.
-                    let rest = (Bound::Included(&end[..]), Bound::Unbounded);
-                    next = keys.range::<[u8], _>(rest).next();
-                }
-            }
-        }
-        true
-    }
-
     /// Whether it contains any of `keys`.
     pub(crate) fn meets(&self, keys: &BTreeSet<Bytes>) -> bool {
         // Iterate over the smaller side, and search in the larger one.
@@ -109,12 +77,6 @@ impl KeySet {
             let mut within = keys.range::<Bytes, _>((Bound::Included(start), end));
             within.next().is_some()
         })
-    }
-
-    /// The start of the first interval after `key`.
-    pub(crate) fn next_start(&self, key: &[u8]) -> Option<&[u8]> {
-        let bounds = (Bound::Excluded(key), Bound::Unbounded);
-        self.0.range::<[u8], _>(bounds).next().map(|(start, _)| &start[..])
     }
 
     /// The end of the interval that contains `key`.
@@ -169,31 +131,5 @@ mod tests {
                 assert!(ends.all(|((_, end), start)| !reaches(end.as_ref(), start)));
             }
         }
-    }
-
-    #[test]
-    fn adjacent_ranges_together_cover_a_range() {
-        let mut set = KeySet::default();
-        for part in [range("a", "c"), range("c", ""), range("c\0", "f"), range("x", "\0")] {
-            set.add(&part);
-        }
-        for (start, end, covered) in [
-            ("a", "f", true),
-            ("b", "", true),
-            ("a", "f\0", false),
-            ("", "b", false),
-            ("f", "", false),
-            ("e", "\0", false),
-            ("x", "\0", true),
-            ("y", "z", true),
-            // Empty ranges, whose start must still be covered.
-            ("b", "a", true),
-            ("g", "a", false),
-        ] {
-            assert_eq!(set.covers(&range(start, end)), covered, "{start}..{end}");
-        }
-        let keys = |text: &str| text.split(' ').map(|key| Key::from(key.as_bytes())).collect();
-        assert!(set.contains_all(&keys("a b d x z")));
-        assert!(!set.contains_all(&keys("a b g x z")));
     }
 }

@@ -151,6 +151,7 @@ extern crate alloc;
 extern crate std;
 
 mod alarm;
+mod allocation;
 mod apply;
 pub mod auth;
 mod authors;

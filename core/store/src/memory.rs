@@ -8,6 +8,7 @@
 
 use alloc::collections::{BTreeSet, VecDeque};
 
+pub(crate) use crate::allocation::allocation_bytes;
 use crate::command::{Op, Put};
 use crate::{
     DirVersion, ExpiresBy, Expiry, InlineValue, KeyVersion, Store, V2Event, Value, ValueAt,
@@ -79,13 +80,6 @@ pub(crate) fn dir_entry_bytes(path: &[u8]) -> u64 {
 /// What a key adds to a lease that has `other_keys`.
 pub(crate) fn lease_key_bytes(other_keys: usize) -> u64 {
     if other_keys == 0 { FIRST_LEASE_KEY_BYTES } else { LEASE_KEY_BYTES }
-}
-
-/// What the allocator takes for `bytes`: a multiple of 16, in four sizes for each power of two.
-#[inline]
-pub(crate) fn allocation_bytes(bytes: usize) -> u64 {
-    let mask = ((1 << (bytes | 64).ilog2()) >> 2) - 1;
-    ((bytes + mask) & !mask) as u64
 }
 
 /// The memory of a queue, with its unused capacity.

@@ -13,7 +13,7 @@ use crate::command::{DeleteRange, Op, Operation, Put, Txn};
 use crate::tree::{self, FileOrDir, View};
 use crate::{KeyRange, Store, auth};
 
-impl Rights {
+impl Rights<'_> {
     /// A txn requires the rights for both branches.
     fn may_txn(&self, txn: &Txn) -> bool {
         // Both branches, so that the result does not depend on what the comparisons find.
@@ -82,7 +82,7 @@ impl Store {
             | Operation::LeaseRevoke { .. }
             | Operation::LeaseRenew { .. }
             | Operation::LeaseRenewBatch { .. } => true,
-            Operation::Tree(request) => self.may_write_tree(rights, request),
+            Operation::Tree(request) => self.may_write_tree(&rights, request),
             // Only root and the members themselves may run these.
             Operation::Compact { .. }
             | Operation::LeaseEnds { .. }

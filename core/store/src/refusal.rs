@@ -92,6 +92,13 @@ pub enum Refusal {
          for Leases and Nodes. Delete objects, or raise --quota-backend-bytes"
     )]
     ReserveFull,
+    /// Users and roles would outgrow the memory of a voter. Only the admission of a member says
+    /// this.
+    #[error(
+        "database space exceeded: users and roles may not grow, because the memory of a member is \
+         full. Delete users, roles, permissions or keys, or raise the memory limit of the members"
+    )]
+    AuthMemoryFull,
     /// The CORRUPT alarm is raised: writes to keys, compactions and new leases are refused.
     #[error("corrupt cluster")]
     Corrupt,

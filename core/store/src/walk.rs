@@ -10,7 +10,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Bound;
 
-use crate::auth::Auth;
+use crate::auth::{Auth, RowCursor};
 use crate::chain::{Chain, Versioned};
 use crate::codec::row::{
     ALARM, ANCESTRY, CLOCK_TIMES, DIR, HEAD, KEY, LEASE, MEMBER, MIRROR, REMOVED, SIZE,
@@ -72,8 +72,10 @@ impl Head {
 #[derive(Clone, Debug)]
 enum Stage {
     Head,
-    /// The leases from this id on, and then the rest of the head.
+    /// The leases from this id on, and then the members and alarms.
     Leases(i64),
+    /// Users and roles, and then the rest of the head.
+    Auth(RowCursor),
     /// Undo marks of the revisions after this one.
     UndoMarks(Revision),
     /// Wall-clock times of the revisions after this one.
@@ -124,8 +126,8 @@ impl Store {
         }
     }
 
-    /// Emits the next rows: at most `max` versions (not 0), and as many keys or leases. Returns
-    /// whether more are left.
+    /// Emits the next rows: at most `max` versions (not 0), and as many keys, leases, users or
+    /// roles. Returns whether more are left.
     pub fn walk(&self, cursor: &mut Cursor, max: usize, out: &mut dyn FnMut(&[u8])) -> bool {
         assert!(max > 0, "a step leads on");
         let stage = core::mem::replace(&mut cursor.stage, Stage::Done);
@@ -158,6 +160,13 @@ impl Store {
                     return Stage::Leases(next.id);
                 }
                 head.rows_after_leases(out);
+                self.walk_stage(head, Stage::Auth(RowCursor::Head), max, out)
+            }
+            Stage::Auth(next) => {
+                if let Some(next) = head.auth.rows(next, max, out) {
+                    return Stage::Auth(next);
+                }
+                head.rows_after_auth(out);
                 Stage::UndoMarks(Revision::ZERO)
             }
             Stage::UndoMarks(after) => {
@@ -322,6 +331,8 @@ impl Head {
         // Leases come before keys, because the loader attaches each key to its lease.
         self.leases.iter().for_each(|lease| lease_row(lease, out));
         self.rows_after_leases(out);
+        self.auth.rows(RowCursor::Head, usize::MAX, out);
+        self.rows_after_auth(out);
     }
 
     fn first_row(&self, out: &mut dyn FnMut(&[u8])) {
@@ -351,7 +362,9 @@ impl Head {
                 by.encode(row);
             });
         }
-        self.auth.rows(out);
+    }
+
+    fn rows_after_auth(&self, out: &mut dyn FnMut(&[u8])) {
         if let Some(mirror) = &self.mirror {
             head_row(out, MIRROR, |row| mirror.encode(row));
         }

@@ -18,6 +18,7 @@ use quorate_store::{Change, Key, KeyKind, KeyRange, Revision};
 use crate::progress::Progress;
 use crate::ranges::Ranges;
 use crate::span::Span;
+use crate::user_index::UserIndex;
 
 /// After this many visits for each watcher, a publication wakes all watchers, and each searches for
 /// its own changes. Otherwise a write could cost its keys times the watchers. A visit takes about
@@ -37,6 +38,8 @@ struct Index {
     /// Not a hash map: all writes would wait while it grows.
     points: BTreeMap<Key, Entries>,
     ranges: Ranges<Entries>,
+    /// The streams of users.
+    users: UserIndex<Arc<Inbox>>,
     watchers: usize,
 }
 
@@ -54,7 +57,30 @@ pub struct Inbox {
 #[derive(Default)]
 struct InboxState {
     notifications: Vec<Notification>,
+    /// The user of the stream may have lost a permission.
+    is_restricted: bool,
     waker: Option<Waker>,
+}
+
+impl InboxState {
+    fn wake(&mut self) {
+        // The waker is used up: further notifications cost no wake-up until the stream has looked.
+        if let Some(waker) = self.waker.take() {
+            waker.wake();
+        }
+    }
+}
+
+/// Keeps a stream in the index of users until it is dropped.
+pub(crate) struct UserRegistration {
+    pub(crate) user: Arc<str>,
+    inbox: Arc<Inbox>,
+}
+
+impl Drop for UserRegistration {
+    fn drop(&mut self) {
+        self.inbox.hub.index().users.remove(&self.user, &self.inbox);
+    }
 }
 
 /// Tells a watcher that there are events to read from revision `from` on.
@@ -123,6 +149,16 @@ impl Hub {
     /// Makes every watcher read history from `from` on.
     pub(crate) fn publish_all(&self, from: Revision) {
         self.index().for_each(|entry| entry.notify(from));
+    }
+
+    /// Makes the streams of these users check their permissions.
+    pub(crate) fn publish_restriction(&self, users: &[Arc<str>]) {
+        let index = self.index();
+        for inbox in users.iter().flat_map(|user| index.users.of(user)) {
+            let mut state = inbox.state();
+            state.is_restricted = true;
+            state.wake();
+        }
     }
 
     /// The number of watchers.
@@ -240,26 +276,30 @@ impl Inbox {
         Registration { entry }
     }
 
+    /// Has the stream woken whenever `user` may have lost a permission.
+    pub(crate) fn register_user(self: &Arc<Self>, user: &Arc<str>) -> UserRegistration {
+        self.hub.index().users.insert(user, self);
+        UserRegistration { user: user.clone(), inbox: self.clone() }
+    }
+
     fn push(&self, notification: Notification) {
         let mut state = self.state();
         state.notifications.push(notification);
-        // The waker is used up: further notifications cost no wake-up until the stream has looked.
-        if let Some(waker) = state.waker.take() {
-            waker.wake();
-        }
+        state.wake();
     }
 
     /// Moves the notifications to `notifications`, and has the next one wake `waker`.
     ///
     /// Each watcher in `notifications` must then call [`Registration::listen`] before it reads the
-    /// store.
-    pub fn take(&self, waker: &Waker, notifications: &mut Vec<Notification>) {
+    /// store. Returns whether the stream's user may have lost a permission since the last call.
+    pub fn take(&self, waker: &Waker, notifications: &mut Vec<Notification>) -> bool {
         let mut state = self.state();
         notifications.append(&mut state.notifications);
         // Under the same lock, so that no notification falls between the two steps.
         if !state.waker.as_ref().is_some_and(|old| old.will_wake(waker)) {
             state.waker = Some(waker.clone());
         }
+        std::mem::take(&mut state.is_restricted)
     }
 
     /// Whether there are no notifications.

@@ -2,12 +2,15 @@
 //!
 //! HUBS-1: unless the hubs are paused, a task that reads the store at revision R has been notified
 //!     of all changes up to R. So every method that takes the store is called under its write lock.
+//! HUBS-2: a change of a user wakes the watchers of that user, and the loss of a permission those
+//!     of the role's users. Neither wakes any others.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use quorate_planted::planted;
-use quorate_store::{Revision, Store};
+use quorate_store::auth::Restricted;
+use quorate_store::{Auth, Revision, Store};
 
 use crate::hub::Hub;
 use crate::tree_hub::TreeHub;
@@ -25,10 +28,10 @@ pub struct Hubs {
 }
 
 /// What [`Hubs`] must know of a store before it changes.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Mark {
     next: Revision,
-    rights_version: (bool, u64),
+    auth: Auth,
     /// The next revision has too many changes to visit under one lock.
     is_large: bool,
 }
@@ -38,7 +41,7 @@ impl Mark {
     pub fn of(store: &Store) -> Self {
         Self {
             next: store.revision().next(),
-            rights_version: store.auth().rights_version(),
+            auth: store.auth().clone(),
             is_large: store.is_paused(),
         }
     }
@@ -75,9 +78,20 @@ impl Hubs {
         if planted!(IgnoresRightsChange) {
             return;
         }
-        if before.rights_version != store.auth().rights_version() {
-            // Watches that lost their permission end now, not at their next event.
-            self.publish_all(store.revision().next());
+        if before.auth.rights_version() != store.auth().rights_version() {
+            self.publish_restrictions(store, &before.auth);
+        }
+    }
+
+    /// Watches that lost their permission end now, not at their next event (HUBS-2).
+    fn publish_restrictions(&self, store: &Store, before: &Auth) {
+        let next = store.revision().next();
+        match store.auth().restricted_since(before) {
+            Restricted::All => self.publish_all(next),
+            Restricted::Some { users, includes_guests } => {
+                self.keys.publish_restriction(&users);
+                self.tree.publish_restriction(&users, includes_guests, next);
+            }
         }
     }
 

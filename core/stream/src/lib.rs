@@ -38,7 +38,7 @@
 //!    unlocked: a step that sees revision R has been notified of everything up to R.
 //! 5. **Surprises.** Some things concern a watcher although none of its keys has changed: its user
 //!    loses a permission, another member's state replaces this one, a mirror skips revisions.
-//!    [`Hubs`] then notifies all watchers, and each finds out in its next step.
+//!    [`Hubs`] then notifies that user's watchers, or all, and each finds out in its next step.
 //!
 //! A v2 watch ([`TreeWatch`]) is one request with one watcher of a path, and works in the same way.
 //! [`KeepAliveStream`] batches the renewals of leases.
@@ -122,6 +122,7 @@ mod ranges;
 mod span;
 mod tree_hub;
 mod tree_watch;
+mod user_index;
 mod watch_stream;
 mod watcher;
 

@@ -13,6 +13,7 @@ use quorate_store::{Change, KeyKind, Revision};
 
 use crate::hub::{MAX_VISITS_PER_WATCHER, OpenWatch, Target};
 use crate::progress::Progress;
+use crate::user_index::UserIndex;
 
 /// All v2 watchers of this member.
 #[derive(Debug, Default)]
@@ -25,6 +26,7 @@ pub struct TreeHub {
 struct Watchers {
     /// By path, then by number. The root's path is empty.
     paths: BTreeMap<Vec<u8>, BTreeMap<u64, Arc<Watcher>>>,
+    users: UserIndex<Arc<Watcher>>,
     /// Number of watchers registered since the start. Each new one gets the next number.
     registered: u64,
     open: usize,
@@ -35,6 +37,8 @@ struct Watcher {
     recursive: bool,
     /// See [`OpenWatch::client`].
     client: u64,
+    /// `None` without a login.
+    user: Option<Arc<str>>,
     progress: Progress,
     waker: Mutex<Option<Waker>>,
 }
@@ -54,12 +58,16 @@ impl TreeHub {
         path: &Path,
         recursive: bool,
         client: u64,
+        user: Option<Arc<str>>,
     ) -> TreeRegistration {
-        let watcher = Arc::new(Watcher { recursive, client, ..Watcher::default() });
+        let watcher = Arc::new(Watcher { recursive, client, user, ..Watcher::default() });
         let path = path.as_bytes().to_vec();
         let mut watchers = self.lock();
         watchers.registered += 1;
         watchers.open += 1;
+        if let Some(user) = &watcher.user {
+            watchers.users.insert(user, &watcher);
+        }
         let number = watchers.registered;
         let at_path = watchers.paths.entry(path.clone()).or_default();
         at_path.insert(number, Arc::clone(&watcher));
@@ -105,6 +113,23 @@ impl TreeHub {
     /// Makes every watcher read history from `from` on.
     pub(crate) fn publish_all(&self, from: Revision) {
         self.lock().all().for_each(|watcher| watcher.wake_for(from));
+    }
+
+    /// Makes the watchers of these users check their permissions, and read history from `from` on.
+    pub(crate) fn publish_restriction(
+        &self,
+        users: &[Arc<str>],
+        includes_guests: bool,
+        from: Revision,
+    ) {
+        let watchers = self.lock();
+        for watcher in users.iter().flat_map(|user| watchers.users.of(user)) {
+            watcher.wake_for(from);
+        }
+        if includes_guests {
+            let guests = watchers.all().filter(|watcher| watcher.user.is_none());
+            guests.for_each(|watcher| watcher.wake_for(from));
+        }
     }
 
     /// Wakes every watcher, so that its request ends with an error. A normal end would look like a
@@ -200,6 +225,9 @@ impl Drop for TreeRegistration {
     fn drop(&mut self) {
         let mut watchers = self.hub.lock();
         watchers.open -= 1;
+        if let Some(user) = &self.watcher.user {
+            watchers.users.remove(user, &self.watcher);
+        }
         if let Some(at_path) = watchers.paths.get_mut(&self.path) {
             at_path.remove(&self.number);
             if at_path.is_empty() {
@@ -219,7 +247,7 @@ mod tests {
         let hub = Arc::new(TreeHub::default());
         let register = |path: &str, recursive| {
             let path = Path::parse(path.to_owned().into()).expect("a path");
-            hub.register(&path, recursive, 0)
+            hub.register(&path, recursive, 0, None)
         };
         let watchers = [
             register("", true),

@@ -19,6 +19,7 @@ use quorate_store::{Position, Requester, Revision, Store, ValueError, Values, pr
 use crate::hubs::Hubs;
 use crate::limits::{Next, WatchLimits};
 use crate::tree_hub::TreeRegistration;
+use crate::user_index::user_name;
 
 /// The request of a v2 watch.
 #[derive(Clone, Debug)]
@@ -140,8 +141,9 @@ impl TreeWatch {
         };
         let path = request.path;
         let recursive = request.recursive;
+        let user = user_name(&request.requester).cloned();
         Ok(Self {
-            registration: hubs.tree.register(&path, recursive, request.client),
+            registration: hubs.tree.register(&path, recursive, request.client, user),
             hubs,
             limits,
             watch: Watch { path, recursive, accepted },

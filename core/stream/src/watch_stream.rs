@@ -25,10 +25,11 @@ use std::task::Waker;
 use quorate_planted::{planted, test_assert};
 use quorate_store::{Requester, Revision, Store, ValueError, Values};
 
-use crate::hub::{Inbox, Notification};
+use crate::hub::{Inbox, Notification, UserRegistration};
 use crate::hubs::Hubs;
 use crate::limits::{Next, WatchLimits};
 use crate::messages::{Content, Create, CreateError, NO_WATCHER, Output, Request, Response};
+use crate::user_index::user_name;
 use crate::watcher::{Position, Reading, Watcher};
 
 /// A step uses up at least as much of [`WatchLimits::changes`] as this many changes.
@@ -53,6 +54,10 @@ pub struct WatchStream {
     request: Option<Request>,
     /// The user at the last creation of a watcher. Its token may expire while the stream is open.
     requester: Requester,
+    /// The user whose permissions apply to the watchers, if there is one.
+    user: Option<UserRegistration>,
+    /// That user may have lost a permission since the last check (HUBS-2).
+    is_restricted: bool,
     /// The version of users and roles for which all watchers were checked (WATCH-1).
     checked_rights: (bool, u64),
     /// Number of progress requests without a response.
@@ -85,6 +90,8 @@ impl WatchStream {
             next_id: 0,
             request: None,
             requester: Requester::Anonymous,
+            user: None,
+            is_restricted: false,
             // No store has this version, so permissions are checked before the first event.
             checked_rights: (false, 0),
             progress_requests: 0,
@@ -231,6 +238,7 @@ impl WatchStream {
     fn has_work(&self) -> bool {
         let is_progress_due = self.progress_requests > 0 && !self.needs_read_index;
         !self.queue.ids.is_empty()
+            || self.is_restricted
             || self.request.is_some()
             || self.tick_cursor.is_some()
             || is_progress_due
@@ -242,7 +250,7 @@ impl WatchStream {
 
     /// Queues the watchers that the hub has notified.
     fn take_notifications(&mut self, waker: &Waker) {
-        self.inbox.take(waker, &mut self.notifications);
+        self.is_restricted |= self.inbox.take(waker, &mut self.notifications);
         for Notification { watcher: id, from } in self.notifications.drain(..) {
             // It may have been cancelled since it was notified.
             let Some(watcher) = self.watchers.get_mut(&id) else {
@@ -289,6 +297,7 @@ impl WatchStream {
         }
         let requester = output.identify(store.auth());
         self.requester = requester.ok_or(CreateError::InvalidToken)?;
+        self.follow_user(&self.requester.clone());
         let permission = store.permit_read(&self.requester, &options.range);
         permission.map_err(CreateError::Forbidden)?;
         if options.range.is_empty() {
@@ -312,6 +321,15 @@ impl WatchStream {
         self.memory_bytes += watcher.memory_bytes();
         self.watchers.insert(id, watcher);
         Ok(id)
+    }
+
+    /// Has the hub report the restrictions of `requester`. The caller holds the store's lock, so
+    /// none is missed. A stream has no user until authentication is enabled, which wakes all.
+    fn follow_user(&mut self, requester: &Requester) {
+        let name = user_name(requester);
+        if name != self.user.as_ref().map(|registration| &registration.user) {
+            self.user = name.map(|name| self.inbox.register_user(name));
+        }
     }
 
     fn free_id(&mut self) -> i64 {
@@ -351,9 +369,9 @@ impl WatchStream {
         // repeated.
         let mut has_served = false;
         while reading.budget > 0 && !self.is_full(reading.output) {
-            // WATCH-1: a change of rights notifies all watchers, so the queue is not empty after
-            //     one.
-            if !self.queue.ids.is_empty() && self.checked_rights != store.auth().rights_version() {
+            // WATCH-1: the check before an event does not rely on the hub.
+            let is_outdated = self.checked_rights != store.auth().rights_version();
+            if self.is_restricted || (is_outdated && !self.queue.ids.is_empty()) {
                 self.check_rights(store, reading.output);
                 if self.is_full(reading.output) {
                     break;
@@ -390,9 +408,10 @@ impl WatchStream {
     fn check_rights(&mut self, store: &Store, output: &mut impl Output) {
         // A watch outlives its token, but not the permissions of its user.
         let requester = output.identify(store.auth()).unwrap_or_else(|| self.requester.clone());
+        self.follow_user(&requester);
+        let rights = store.auth().rights(&requester).ok();
         let is_denied = |watcher: &Watcher| {
-            let range = watcher.registration.range().to_range();
-            store.auth().is_enabled() && store.permit_read(&requester, &range).is_err()
+            rights.is_none_or(|rights| !rights.may_read(&watcher.registration.range().to_range()))
         };
         if let Some(id) = self.fragmenting_watcher() {
             // The others are checked after its last fragment (WATCH-4).
@@ -402,6 +421,10 @@ impl WatchStream {
             self.cancel(id, store.revision(), Content::Denied, output);
         }
         self.checked_rights = store.auth().rights_version();
+        self.is_restricted = false;
+        if rights.is_some_and(|rights| rights.is_root()) {
+            return;
+        }
         let denied = self.watchers.iter().filter(|(_, watcher)| is_denied(watcher));
         for id in denied.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.cancel(id, store.revision(), Content::Denied, output);

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use prost::Message;
 use quorate_proto::mvccpb::KeyValue;
-use quorate_store::auth::size_bytes;
 use quorate_store::command::{DecodeError, FIRST_FORMAT, FORMAT};
 use quorate_store::{
     Alarm, Auth, ClusterTime, Expiry, KeyVersion, Revision, V2Event, Value, VersionFields,
@@ -16,9 +15,6 @@ use super::bolt::Database;
 use super::buckets::{self, LeaseRow, QuorateHead, V2Row};
 use super::error::{ImportError, invalid};
 use super::users;
-
-/// Maximum size of users and roles in bytes, where a role counts again for each of its users.
-const MAX_AUTH_BYTES: usize = 256 << 20;
 
 /// A database without its keys and directories.
 #[derive(Debug, Default)]
@@ -265,15 +261,6 @@ fn auth(database: &Database) -> Result<Auth, ImportError> {
         roles.push(users::role(value).map_err(|error| invalid("authRoles", error))?);
         Ok(())
     })?;
-    let roles = roles.into_iter().collect();
-    let users = users.into_iter().collect();
-    if size_bytes(&roles, &users) > MAX_AUTH_BYTES {
-        let problem = format!(
-            "the combined permissions of all users exceed {} MiB: revoke roles in the source",
-            MAX_AUTH_BYTES >> 20
-        );
-        return Err(invalid("authUsers", problem));
-    }
     let auth = Auth::imported(is_enabled, revision, roles, users);
     Ok(if guests_revision == Some(revision) { auth.with_guests() } else { auth })
 }

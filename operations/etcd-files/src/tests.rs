@@ -357,8 +357,9 @@ fn a_small_file_cannot_fill_the_memory_with_copies_of_a_role() {
     let [_, _, users] = crate::users::items(&Auth::imported(false, 1, [], (0..5_000).map(user)));
     let case = Case::new();
     let database = case.file(&[(buckets::AUTH_ROLES, roles), (buckets::AUTH_USERS, users)]);
-    let error = crate::History::new(&database).map(drop).unwrap_err();
-    assert!(error.to_string().contains("exceed 256 MiB"), "{error}");
+    let history = crate::History::new(&database).unwrap();
+    assert_eq!(history.auth().users().len(), 5_000);
+    assert!(history.auth().memory_bytes() < 3 << 20);
 }
 
 #[test]

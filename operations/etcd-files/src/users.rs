@@ -43,23 +43,23 @@ pub(crate) fn items(auth: &Auth) -> [KeyValues; 3] {
     }
     let roles = auth.roles().iter().map(|(name, role)| {
         let row = RoleRow {
-            name: name.clone(),
+            name: name.into(),
             permissions: role
                 .iter()
-                .map(|(range, access)| convert::permission(range, access))
+                .map(|(range, access)| convert::permission(&range, access))
                 .collect(),
         };
-        (name.clone().into_bytes(), row.encode_to_vec())
+        (name.into(), row.encode_to_vec())
     });
     let users = auth.users().iter().map(|(name, user)| {
         let no_password = UserAddOptions { no_password: true };
         let row = UserRow {
-            name: name.clone(),
+            name: name.into(),
             password: user.password.clone().unwrap_or_default(),
-            roles: user.roles.iter().cloned().collect(),
+            roles: user.roles.iter().map(String::from).collect(),
             options: user.password.is_none().then_some(no_password),
         };
-        (name.clone().into_bytes(), row.encode_to_vec())
+        (name.into(), row.encode_to_vec())
     });
     [head, roles.collect(), users.collect()]
 }

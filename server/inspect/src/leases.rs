@@ -121,7 +121,7 @@ impl InspectApi<'_> {
         long_read_turn(self.memory).await;
         let result = self.api.view(|store| {
             let rights = store.auth().rights(requester)?;
-            Ok(step(store, rights))
+            Ok(step(store, &rights))
         });
         result.await.map_err(status::refused)
     }

@@ -65,7 +65,7 @@ impl InspectApi<'_> {
         while has_more {
             let read = |store: &Store, values: &dyn Values| {
                 let rights = store.auth().rights(requester).map_err(Refusal::from)?;
-                Ok(revisions.read(Source::of(store, values), rights)?)
+                Ok(revisions.read(Source::of(store, values), &rights)?)
             };
             let batch = self
                 .api

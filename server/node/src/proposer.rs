@@ -99,6 +99,10 @@ impl admission::Host for UnadmittedWrite<'_> {
         admission::Queue { is_behind: queue.bytes_in_line > 0 && !is_first, ..queue }
     }
 
+    fn voter_state_bytes(&self) -> Option<u64> {
+        self.base.space.shortages.memory_use().voter_state_bytes
+    }
+
     fn kinds(&self) -> Arc<KindSizes> {
         self.base.space.shortages.kinds()
     }

@@ -18,8 +18,9 @@ use quorate_driver::{
 use quorate_log::{DefragRecord, LogError};
 use quorate_member::handshake::PeerUrls;
 use quorate_member::{
-    Committed, Consensus, DefragWait, DiskValues, Halt, Input, LogRequest, LogWriter, Member, Now,
-    OpenError, ReadId, Renewal, Resources, Space, StateLimits, StateMachine, Status,
+    Committed, Consensus, DefragWait, DiskValues, Halt, Input, LogRequest, LogWriter, Member,
+    MemoryUse, Now, OpenError, ReadId, Renewal, Resources, Space, StateLimits, StateMachine,
+    Status,
 };
 use quorate_store::command::{Proposal, RequestId};
 use quorate_store::{Operation, Outcome};
@@ -107,7 +108,7 @@ pub(crate) struct SimMember {
     pub(crate) resources: Resources,
     /// As the driver has last reported them.
     pub(crate) kinds: std::sync::Arc<quorate_member::KindSizes>,
-    pub(crate) is_memory_full: bool,
+    pub(crate) memory_use: MemoryUse,
     /// The writes that were refused for space since the last decision of `maintenance`.
     pub(crate) refusals: Space,
     /// Copies of its files from before repairs.

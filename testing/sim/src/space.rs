@@ -101,11 +101,15 @@ impl Host for Applicant<'_> {
     }
 
     fn is_memory_full(&self) -> bool {
-        self.member.is_memory_full
+        self.member.memory_use.is_full
     }
 
     fn queue(&self) -> Queue {
         self.queue
+    }
+
+    fn voter_state_bytes(&self) -> Option<u64> {
+        self.member.memory_use.voter_state_bytes
     }
 
     fn kinds(&self) -> Arc<KindSizes> {

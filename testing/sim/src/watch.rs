@@ -214,7 +214,7 @@ impl Applier for Applying<'_> {
     fn publish(&mut self, applied: &Applied) {
         let has_gap = applied.notice.has_history_gap;
         let state = &self.world.state;
-        state.hubs.publish(state.store(), self.before, has_gap);
+        state.hubs.publish(state.store(), self.before.clone(), has_gap);
         self.world.run_tasks(1);
     }
 

@@ -45,16 +45,16 @@ pub(crate) async fn copy(auth: &Auth, target: &Target) -> Result<(), Stop> {
 
 fn request(auth: &Auth) -> SetUsersRequest {
     let users = auth.users().iter().map(|(name, user)| User {
-        name: name.clone(),
+        name: name.into(),
         password: user.password.clone().unwrap_or_default(),
         no_password: user.password.is_none(),
-        roles: user.roles.iter().cloned().collect(),
+        roles: user.roles.iter().map(String::from).collect(),
     });
     let roles = auth.roles().iter().map(|(name, role)| Role {
-        name: name.clone(),
+        name: name.into(),
         permissions: role
             .iter()
-            .map(|(range, access)| convert::permission(range, access))
+            .map(|(range, access)| convert::permission(&range, access))
             .collect(),
     });
     SetUsersRequest {

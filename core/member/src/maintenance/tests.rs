@@ -290,6 +290,10 @@ impl Host for Member1 {
         Queue { limits, peers: 0, requests: 0, bytes: 0, bytes_in_line: 0, is_behind: false }
     }
 
+    fn voter_state_bytes(&self) -> Option<u64> {
+        None
+    }
+
     fn kinds(&self) -> Arc<KindSizes> {
         self.kinds.clone()
     }

@@ -2,6 +2,7 @@
 
 #[path = "../../../store/tests/all/allocator.rs"]
 mod allocator;
+mod auth_memory;
 mod cold;
 mod common;
 mod expiry;

@@ -97,7 +97,7 @@ impl Auth {
     /// Applies a change. Returns how many revisions of the store it uses: 0 for v3. A login changes
     /// nothing.
     pub(crate) fn change(&mut self, change: Change, format: u8) -> Result<(Reply, u64), Refusal> {
-        let before = self.digest;
+        let before = self.rows_digest();
         let changed = match change {
             // These two manage the auth revision themselves.
             Change::Tree(write) => return self.write_by_tree(write),
@@ -131,7 +131,7 @@ impl Auth {
                 let mut role = self.role(&name)?;
                 // This replaces the access to the same range: granting read after write leaves only
                 // read.
-                role.insert(range, access);
+                role.insert(&range, access);
                 self.set_role(&name, Some(role))
             }
             Change::RevokePermission { role: name, range } => {
@@ -140,7 +140,7 @@ impl Auth {
                 self.set_role(&name, Some(role))
             }
         };
-        assert!(changed || self.digest == before, "USER-1: same revision");
+        assert!(changed || self.rows_digest() == before, "USER-1: same revision");
         self.revision += u64::from(changed);
         Ok((Reply::Done, 0))
     }
@@ -202,7 +202,7 @@ impl Auth {
             return Err(Refusal::RoleNotFound(role));
         }
         // Granting a role twice is no error, and changes nothing.
-        Ok(user.roles.insert(role) && self.set_user(name, Some(user)))
+        Ok(user.roles.insert(&role) && self.set_user(name, Some(user)))
     }
 
     fn revoke_role(&mut self, name: String, role: String) -> Result<bool, Refusal> {

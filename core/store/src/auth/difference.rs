@@ -15,26 +15,25 @@ impl Auth {
             since: _,
             // These follow from the changes of users and roles.
             seen_by_tree: _,
-            guest: _,
+            grants: _,
+            permissions: _,
             guest_grants: _,
-            bytes: _,
-            digest: _,
         } = self;
         if *enabled != other.enabled || *has_guests != other.has_guests {
             difference.changed.push(StatePart::AuthEnabled(*enabled));
         }
-        for (name, user) in users {
-            let part = StatePart::User(name.clone());
+        for (name, user) in users.iter() {
+            let part = StatePart::User(name.into());
             difference.compare(part, user, other.users.get(name), is_same_user);
         }
-        for (name, role) in roles {
-            let part = StatePart::Role(name.clone());
+        for (name, role) in roles.iter() {
+            let part = StatePart::Role(name.into());
             difference.compare(part, role, other.roles.get(name), Role::eq);
         }
     }
 }
 
 fn is_same_user(ours: &User, theirs: &User) -> bool {
-    let User { password, roles, since: _, rights: _ } = ours;
+    let User { password, roles, since: _ } = ours;
     *password == theirs.password && *roles == theirs.roles
 }

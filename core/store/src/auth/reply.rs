@@ -3,8 +3,9 @@
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::fmt;
 
-use super::Role;
+use super::{Role, RoleNames};
 
 /// A login, replicated to every member.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -47,8 +48,33 @@ pub enum Reply {
         /// Whether the user is new.
         created: bool,
         /// The user's roles.
-        roles: Vec<String>,
+        roles: RoleList,
     },
     /// For v2: an updated role.
     Role(Role),
+}
+
+/// The roles of a user in a [`Reply`].
+#[derive(Clone, Eq, PartialEq)]
+pub enum RoleList {
+    /// Those of a new user, in the order of the request.
+    Requested(Vec<String>),
+    /// Those of an updated user. They may be many, so they are shared with the store (USER-4).
+    Stored(RoleNames),
+}
+
+impl RoleList {
+    /// The names.
+    pub fn names(&self) -> Vec<&str> {
+        match self {
+            Self::Requested(roles) => roles.iter().map(String::as_str).collect(),
+            Self::Stored(roles) => roles.iter().collect(),
+        }
+    }
+}
+
+impl fmt::Debug for RoleList {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.names().fmt(f)
+    }
 }

@@ -10,7 +10,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-use super::{Access, Auth, GUEST, ROOT, Reply, Role, User};
+use super::{Access, Auth, GUEST, ROOT, Reply, Role, RoleList, User};
 use crate::{KeyEnd, KeyRange};
 
 pub use crate::refusal::AuthTreeRefusal as Refusal;
@@ -149,7 +149,7 @@ impl Auth {
         }
         let mut root = self.users.get(ROOT).cloned().ok_or(Refusal::RootMissing)?;
         // In v2, root always has this role.
-        root.roles.insert(ROOT.into());
+        root.roles.insert(ROOT);
         self.set_user(ROOT, Some(root));
         let has_guest = self.roles.contains_key(GUEST);
         if !has_guest {
@@ -181,7 +181,7 @@ impl Auth {
             roles.push(ROOT.into());
         }
         self.set_password(&name, User::new(password, roles.clone()));
-        Ok(Reply::User { created: true, roles })
+        Ok(Reply::User { created: true, roles: RoleList::Requested(roles) })
     }
 
     fn update_user(
@@ -192,12 +192,12 @@ impl Auth {
         revoke: Vec<String>,
     ) -> Result<Reply, Refusal> {
         // Change a copy, so that a refusal halfway leaves the user as it was (STORE-5).
-        let mut user = self.users[&name].clone();
+        let mut user = self.users.get(&name).expect("the caller has found it").clone();
         if password.is_none() && grant.is_empty() && revoke.is_empty() {
             return Err(Refusal::UserUnchanged);
         }
         for role in grant {
-            if !user.roles.insert(role.clone()) {
+            if !user.roles.insert(&role) {
                 return Err(Refusal::RoleGranted { user: name, role });
             }
         }
@@ -208,9 +208,9 @@ impl Auth {
         }
         // v2 cannot revoke this role from root, and disabling auth requires it.
         if name == ROOT {
-            user.roles.insert(ROOT.into());
+            user.roles.insert(ROOT);
         }
-        let roles = user.roles.iter().cloned().collect();
+        let roles = RoleList::Stored(user.roles.clone());
         // Only a new password ends the user's logins (USER-1).
         match password {
             Some(_) => self.set_password(&name, User { password, ..user }),
@@ -226,7 +226,7 @@ impl Auth {
         let mut role = Role::new();
         // Unlike in an update, a repeated pattern is not an error.
         for (range, write) in permissions.ranges() {
-            *role.entry(range).or_default().of(write) = true;
+            set_access(&mut role, &range, write, true);
         }
         self.set_role(&name, Some(role));
         Ok(Reply::Done)
@@ -243,20 +243,15 @@ impl Auth {
         };
         let mut role = old.clone();
         for (range, write) in grant.ranges() {
-            let granted = role.entry(range.clone()).or_default().of(write);
-            if core::mem::replace(granted, true) {
+            if set_access(&mut role, &range, write, true) {
                 let pattern = pattern_of(&range).unwrap_or_default();
                 return Err(Refusal::PermissionGranted { pattern, write });
             }
         }
         // Unlike a repeated grant, revoking a missing permission is no error.
         for (range, write) in revoke.ranges() {
-            if let Some(access) = role.get_mut(&range) {
-                *access.of(write) = false;
-            }
+            set_access(&mut role, &range, write, false);
         }
-        // An entry without any access could not be encoded.
-        role.retain(|_, access| *access != Access::default());
         if role == *old {
             return Err(Refusal::RoleUnchanged);
         }
@@ -265,10 +260,18 @@ impl Auth {
     }
 }
 
-impl Access {
-    fn of(&mut self, write: bool) -> &mut bool {
-        if write { &mut self.write } else { &mut self.read }
+/// Grants or revokes writing a range, or reading it. Returns whether it was granted before.
+fn set_access(role: &mut Role, range: &KeyRange, write: bool, is_granted: bool) -> bool {
+    let mut access = role.get(range).unwrap_or_default();
+    let field = if write { &mut access.write } else { &mut access.read };
+    let was_granted = core::mem::replace(field, is_granted);
+    // A permission without any access could not be encoded.
+    if access == Access::default() {
+        role.remove(range);
+    } else {
+        role.insert(range, access);
     }
+    was_granted
 }
 
 impl Patterns {
@@ -278,7 +281,7 @@ impl Patterns {
             let ranges = role.iter().filter(|(_, access)| may(access));
             // Patterns sort differently from ranges, so they are sorted again.
             let patterns: BTreeSet<String> =
-                ranges.filter_map(|(range, _)| pattern_of(range)).collect();
+                ranges.filter_map(|(range, _)| pattern_of(&range)).collect();
             patterns.into_iter().collect()
         };
         Self { read: list(|access| access.read), write: list(|access| access.write) }
@@ -291,7 +294,7 @@ impl Patterns {
     }
 
     /// The ranges of the patterns; true for writing, false for reading.
-    fn ranges(&self) -> impl Iterator<Item = (KeyRange, bool)> {
+    pub(super) fn ranges(&self) -> impl Iterator<Item = (KeyRange, bool)> {
         let read = self.read.iter().map(|pattern| (range_of(pattern), false));
         let write = self.write.iter().map(|pattern| (range_of(pattern), true));
         read.chain(write)

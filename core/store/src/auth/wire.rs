@@ -1,13 +1,14 @@
 //! Encoding of changes and rows: docs/formats/command.md and state.md.
 
 use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
-use bytes::Bytes;
 
+use super::table::Row;
 use super::tree::{self, Patterns};
-use super::{Access, Auth, Change, HashedLogin, Login, Requester, Role, User};
+use super::{Access, Auth, Change, HashedLogin, Login, Requester, Role, Table, User, size};
 use crate::codec::row::{AUTH, ROLE, USER};
-use crate::codec::{DecodeError, Encoding, Read, Wire, Write};
+use crate::codec::{DecodeError, Read, Wire, Write};
 use crate::{KeyRange, wire};
 
 /// The user's name and auth revision. If there is no user, the name is empty and the revision is 0
@@ -54,8 +55,8 @@ wire! {
         8 => RevokeRole { user, role },
         9 => AddRole { name },
         10 => DeleteRole { name },
-        11 => GrantPermission { role, range as Copied, access },
-        12 => RevokePermission { role, range as Copied },
+        11 => GrantPermission { role, range, access },
+        12 => RevokePermission { role, range },
         13 => HashedLogin(login),
         14 => Logout { token_hash },
     } else Tree
@@ -78,27 +79,12 @@ wire! { struct Login { user, token, revision } }
 wire! { struct HashedLogin { user, token_hash, revision } }
 wire! { struct Patterns { read, write } }
 
-impl Wire for Access {
-    fn encode(&self, out: &mut Vec<u8>) {
-        assert!(self.read || self.write, "a permission permits something");
-        out.u8(u8::from(self.read) | u8::from(self.write) << 1);
-    }
-
-    fn decode(read: &mut Read) -> Result<Self, DecodeError> {
-        match read.u8()? {
-            bits @ 1..=3 => Ok(Self { read: bits & 1 != 0, write: bits & 2 != 0 }),
-            _ => Err(DecodeError::Bad("access")),
-        }
-    }
-}
-
 /// All rows, for a command.
 impl Wire for Auth {
     fn encode(&self, out: &mut Vec<u8>) {
-        let mut rows = Vec::new();
-        self.rows(&mut |row| rows.push(row.to_vec()));
-        out.count(rows.len());
-        out.extend(rows.concat());
+        let head_rows = usize::from(!self.is_default());
+        out.count(head_rows + self.roles.len() + self.users.len());
+        self.rows(RowCursor::Head, usize::MAX, &mut |row| out.extend_from_slice(row));
     }
 
     fn decode(read: &mut Read) -> Result<Self, DecodeError> {
@@ -113,30 +99,53 @@ impl Wire for Auth {
     }
 }
 
+/// The next row that [`Auth::rows`] emits.
+#[derive(Clone, Debug)]
+pub(crate) enum RowCursor {
+    Head,
+    /// The first role from this name on.
+    Role(Arc<str>),
+    /// The first user from this name on.
+    User(Arc<str>),
+}
+
+/// This many bytes of a row count as another row, so that a step is short even if rows are long.
+const BYTES_PER_ROW: u64 = 256;
+
 impl Auth {
-    /// Emits one row for the general fields, then one for each role and each user. The default
+    /// Emits up to `max` further rows, and returns the next one unless it has emitted the last.
+    /// There is one row for the general fields, then one for each role and each user. The default
     /// value has no rows.
-    pub(crate) fn rows(&self, out: &mut dyn FnMut(&[u8])) {
-        if *self == Self::default() {
-            return;
-        }
-        out(&self.head_row(self.has_guests));
-        // Roles come before users, whose rights are computed from them when they are loaded.
-        for (name, role) in &self.roles {
-            out(&role_row(name, role));
-        }
-        for (name, user) in &self.users {
-            out(&user_row(name, user));
+    pub(crate) fn rows(
+        &self,
+        next: RowCursor,
+        mut max: usize,
+        out: &mut dyn FnMut(&[u8]),
+    ) -> Option<RowCursor> {
+        match next {
+            RowCursor::Head if self.is_default() => None,
+            RowCursor::Head => {
+                out(&self.head_row(self.has_guests));
+                self.rows(RowCursor::Role(Arc::default()), max - 1, out)
+            }
+            RowCursor::Role(first) => match table_rows(&self.roles, &first, &mut max, out) {
+                Some(next) => Some(RowCursor::Role(next)),
+                None => self.rows(RowCursor::User(Arc::default()), max, out),
+            },
+            RowCursor::User(first) => {
+                table_rows(&self.users, &first, &mut max, out).map(RowCursor::User)
+            }
         }
     }
 
-    pub(super) fn head_row(&self, has_guests: bool) -> Vec<u8> {
-        let mut row = Vec::from([AUTH]);
+    pub(super) fn head_row(&self, has_guests: bool) -> [u8; 19] {
+        let mut row = [0; 19];
+        row[0] = AUTH;
         // 0: disabled, 1: enabled, 2: enabled through v2.
-        row.u8(u8::from(self.enabled) + u8::from(has_guests));
-        row.u64(self.revision);
-        row.u64(self.since);
-        row.bool(self.seen_by_tree);
+        row[1] = u8::from(self.enabled) + u8::from(has_guests);
+        row[2..10].copy_from_slice(&self.revision.to_le_bytes());
+        row[10..18].copy_from_slice(&self.since.to_le_bytes());
+        row[18] = u8::from(self.seen_by_tree);
         row
     }
 
@@ -162,9 +171,9 @@ impl Auth {
         if kind == ROLE {
             let mut role = Role::new();
             for _ in 0..read.count()? {
-                role.insert(Copied::decode(read)?, Access::decode(read)?);
+                role.insert(&KeyRange::decode(read)?, Access::decode(read)?);
             }
-            // This also rebuilds the digest, the size and the rights, none of which is stored.
+            // This also rebuilds the digest, the sizes and the indexes, none of which is stored.
             self.set_role(&name, Some(role));
         } else {
             let password = Option::decode(read)?;
@@ -176,32 +185,66 @@ impl Auth {
     }
 }
 
-pub(super) fn role_row(name: &str, role: &Role) -> Vec<u8> {
-    let mut row = Vec::from([ROLE]);
-    row.bytes(name.as_bytes());
-    row.count(role.len());
-    for (range, access) in role {
-        range.encode(&mut row);
-        access.encode(&mut row);
+/// Emits the rows from the name `first` on, and subtracts them from `budget`. Returns the next name
+/// if that does not suffice.
+fn table_rows<V: Row>(
+    table: &Table<V>,
+    first: &str,
+    budget: &mut usize,
+    out: &mut dyn FnMut(&[u8]),
+) -> Option<Arc<str>> {
+    let mut row = Vec::new();
+    for entry in table.entries.iter_from(|entry| *entry.name >= *first) {
+        if *budget == 0 {
+            return Some(entry.name.clone());
+        }
+        *budget = budget.saturating_sub(1 + (entry.row_bytes / BYTES_PER_ROW) as usize);
+        row.clear();
+        row.reserve_exact(entry.row_bytes as usize);
+        entry.value.encode_row(&entry.name, &mut |part| row.extend_from_slice(part));
+        out(&row);
     }
-    row
+    None
 }
 
-pub(super) fn user_row(name: &str, user: &User) -> Vec<u8> {
-    let mut row = Vec::from([USER]);
-    row.bytes(name.as_bytes());
-    user.password.encode(&mut row);
-    row.u64(user.since);
-    user.roles.encode(&mut row);
-    row
+impl Row for Role {
+    fn encode_row(&self, name: &str, out: &mut impl FnMut(&[u8])) {
+        out(&[ROLE]);
+        emit_text(name, out);
+        emit_count(self.len(), out);
+        self.permissions.for_each(|permission| out(permission.encoded()));
+    }
+
+    fn memory_bytes(&self) -> u64 {
+        size::of_role(self)
+    }
 }
 
-/// Copies a range, so that it does not keep the whole entry in memory.
-struct Copied;
-
-impl Encoding<KeyRange> for Copied {
-    fn decode(read: &mut Read) -> Result<KeyRange, DecodeError> {
-        let mut owned_bytes = || read.bytes().map(|bytes| Bytes::copy_from_slice(&bytes));
-        Ok(KeyRange::from_parts(owned_bytes()?, owned_bytes()?))
+impl Row for User {
+    fn encode_row(&self, name: &str, out: &mut impl FnMut(&[u8])) {
+        out(&[USER]);
+        emit_text(name, out);
+        out(&[u8::from(self.password.is_some())]);
+        if let Some(password) = &self.password {
+            emit_text(password, out);
+        }
+        out(&self.since.to_le_bytes());
+        emit_count(self.roles.len(), out);
+        self.roles.names.for_each(|role| emit_text(role, out));
     }
+
+    fn memory_bytes(&self) -> u64 {
+        size::of_user(self)
+    }
+}
+
+/// As [`Write::bytes`], without a buffer.
+fn emit_text(text: &str, out: &mut impl FnMut(&[u8])) {
+    emit_count(text.len(), out);
+    out(text.as_bytes());
+}
+
+/// As [`Write::count`], without a buffer.
+fn emit_count(count: usize, out: &mut impl FnMut(&[u8])) {
+    out(&u32::try_from(count).expect("a row is smaller than 4 GiB").to_le_bytes());
 }

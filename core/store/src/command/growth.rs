@@ -1,12 +1,11 @@
-//! How much a command may add to the bytes that the quota counts.
+//! How much a command may add to the bytes that the quota counts, and to users and roles.
 
 use alloc::vec;
 use alloc::vec::Vec;
 
-use super::tree;
-use super::{Op, Operation, Put, Txn};
-use crate::path;
+use super::{Op, Operation, Put, Txn, mirror, tree};
 use crate::quota::{LEASE_BYTES, VERSION_BYTES, dir_bytes};
+use crate::{Auth, path};
 
 impl Operation {
     /// Maximum bytes that it adds; `None` if the quota never refuses it.
@@ -40,6 +39,18 @@ impl Operation {
             | Self::UpgradeFormat
             | Self::Member { .. }
             | Self::Auth(_) => None,
+        }
+    }
+
+    /// Maximum bytes that it adds to the memory of the users and roles in `auth`.
+    #[inline]
+    pub fn auth_growth_bytes(&self, auth: &Auth) -> u64 {
+        match self {
+            Self::Auth(change) => auth.memory_growth_bytes(change),
+            Self::Mirror(mirror::Change::Users(users)) => {
+                users.memory_bytes().saturating_sub(auth.memory_bytes())
+            }
+            _ => 0,
         }
     }
 

@@ -32,7 +32,7 @@ impl Store {
     pub fn live_memory_bytes(&self) -> u64 {
         let lease_bytes = self.leases.len() as u64 * (LEASE_BYTES + LEASE_TIMER_MEMORY_BYTES);
         let expiry_bytes = self.lease_keys_memory + self.deadline_count() as u64 * DEADLINE_BYTES;
-        self.live_memory + lease_bytes + expiry_bytes + self.auth.bytes()
+        self.live_memory + lease_bytes + expiry_bytes + self.auth.memory_bytes()
     }
 
     /// The same for the changes, all other versions, and the deleted keys.

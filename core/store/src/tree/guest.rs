@@ -12,7 +12,7 @@
 use alloc::vec::Vec;
 
 use super::{Event, FileOrDir, Op, Request, View};
-use crate::auth::{Refusal, Rights};
+use crate::auth::{OwnedRights, Refusal};
 use crate::{Change, KeyKind, Operation, Requester, Store, path};
 
 /// The most keys that a guest deletes at once: the check visits them in one step. A rule of
@@ -25,24 +25,24 @@ const ETCD_PREFIX: &[u8] = b"/_etcd/";
 #[derive(Clone, Debug)]
 pub struct GuestScope {
     /// The rights of the role guest without `/*`.
-    grants: Rights,
+    grants: OwnedRights,
 }
 
 impl GuestScope {
     /// Returns `None` for every requester but a guest.
     pub fn of(store: &Store, requester: &Requester) -> Option<Self> {
         let grants = store.auth().guest_grants(requester)?;
-        Some(Self { grants: grants.clone() })
+        Some(Self { grants: grants.into_owned() })
     }
 
     /// Whether the guest may see a node.
     pub fn shows(&self, path: &[u8], node: FileOrDir<'_>) -> bool {
-        if node.is_from_v2() || self.grants.may_read_key(path) {
+        if node.is_from_v2() || self.grants.get().may_read_key(path) {
             return true;
         }
         // A listing must pass through a directory to reach the granted keys below it.
         let prefix = [path, b"/"].concat();
-        let next_granted = self.grants.next_readable(&prefix);
+        let next_granted = self.grants.get().next_readable(&prefix);
         matches!(node, FileOrDir::Dir(_))
             && next_granted.is_some_and(|key| key.starts_with(&prefix))
     }
@@ -91,7 +91,7 @@ impl Store {
         let path = request.path.as_bytes();
         let hides_value = !self.auth.rights(requester)?.may_read_key(path);
         let is_granted =
-            self.may_write_tree(grants, request) && (hides_value || grants.may_read_key(path));
+            self.may_write_tree(&grants, request) && (hides_value || grants.may_read_key(path));
         if is_granted || self.changes_only_v2(request) { Ok(()) } else { Err(Refusal::Denied) }
     }
 

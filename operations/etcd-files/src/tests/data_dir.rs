@@ -41,7 +41,7 @@ fn the_log_of_a_killed_etcd_is_replayed() {
     let auth = store.auth();
     assert!(auth.is_enabled());
     assert_eq!(auth.revision(), 7);
-    let hash = auth.users()["al"].password.as_deref().unwrap();
+    let hash = auth.users().get("al").unwrap().password.as_deref().unwrap();
     assert!(bcrypt::verify("pass", hash).unwrap());
     // The directories of all members must be equal.
     let again = Case::new();
@@ -80,7 +80,7 @@ fn v2_keys_keep_their_indexes_directories_and_deadlines() {
     assert!((5_980..6_000).contains(&left_s("/e").unwrap()), "an empty directory");
     let read = Access { read: true, write: false };
     let guest = Role::from([(KeyRange::from_parts("/".into(), "0".into()), read)]);
-    assert_eq!(store.auth().roles()["guest"], guest);
+    assert_eq!(store.auth().roles().get("guest"), Some(&guest));
     assert!(store.auth().is_enabled() && store.auth().users().contains_key("root"));
 }
 

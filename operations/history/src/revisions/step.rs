@@ -60,7 +60,7 @@ pub(super) struct Step<'a> {
     pub(super) request: &'a RevisionsRequest,
     pub(super) filter: &'a Filter,
     pub(super) source: Source<'a>,
-    pub(super) rights: &'a Rights,
+    pub(super) rights: &'a Rights<'a>,
     /// The first revision of the period.
     pub(super) first: Revision,
 }

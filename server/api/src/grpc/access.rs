@@ -52,7 +52,7 @@ impl Api {
     ) -> Result<(), Status> {
         let decision = self.node.reader().permits(|store| {
             let rights = store.auth().rights(requester)?;
-            if may(store, rights) { Ok(()) } else { Err(Refusal::Denied) }
+            if may(store, &rights) { Ok(()) } else { Err(Refusal::Denied) }
         });
         let permitted = decision.await.map_err(status::unavailable)?;
         permitted.map_err(status::auth)

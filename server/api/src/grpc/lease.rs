@@ -182,7 +182,8 @@ impl Api {
         let count = self.view(|store| store.leases().len()).await;
         memory.reserve(LIST_ITEM_BYTES * count as u64).await.map_err(status::no_memory)?;
         let leases = self.node.leases().leases_by_end();
-        let permitted = self.permit_leases(requester, &leases, Rights::may_read_lease);
+        let permitted =
+            self.permit_leases(requester, &leases, |rights, lease| rights.may_read_lease(lease));
         permitted.await.map_err(|(_, status)| status)?;
         Ok(LeaseLeasesResponse {
             header: self.latest_header(),
@@ -252,7 +253,7 @@ impl Api {
         let from_first = |status| (0, status);
         let requester = self.requester(caller).await.map_err(from_first)?;
         self.refuse_in_mirror().await.map_err(from_first)?;
-        self.permit_leases(&requester, ids, Rights::may_write_lease).await
+        self.permit_leases(&requester, ids, |rights, lease| rights.may_write_lease(lease)).await
     }
 
     /// Checks one lease at a time, because each may have very many keys. The error has the position
@@ -263,7 +264,8 @@ impl Api {
         ids: &[i64],
         may: fn(&Rights, &Lease) -> bool,
     ) -> Result<(), (usize, Status)> {
-        let is_root = |store: &Store| store.auth().rights(requester).is_ok_and(Rights::is_root);
+        let is_root =
+            |store: &Store| store.auth().rights(requester).is_ok_and(|rights| rights.is_root());
         if !self.node.logins().identities().is_enabled() || self.view(is_root).await {
             return Ok(());
         }

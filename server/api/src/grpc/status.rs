@@ -75,6 +75,9 @@ pub fn refused(refusal: Refusal) -> Status {
         R::KindFull(_) | R::ReserveFull => {
             return Reason::NoSpace.attach(Status::resource_exhausted(refusal.to_string()));
         }
+        R::AuthMemoryFull => {
+            return Reason::NoSpace.attach(Status::resource_exhausted(refusal.to_string()));
+        }
         R::Corrupt => (Code::DataLoss, "corrupt cluster"),
         R::NoClusterSize | R::MembersTooLarge(_) | R::TooManyAlarms(_) => {
             return Status::failed_precondition(refusal.to_string());

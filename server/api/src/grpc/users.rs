@@ -5,36 +5,31 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use prost::encoding::{WireType, encode_key, encode_varint, key_len};
+use prost::{Message as _, length_delimiter_len};
 use quorate_proto::authpb::{Permission, permission::Type};
 use quorate_proto::convert;
 use quorate_proto::etcdserverpb::{
     AuthEnableResponse, AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGetRequest,
     AuthRoleGetResponse, AuthRoleGrantPermissionRequest, AuthRoleRevokePermissionRequest,
     AuthStatusResponse, AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserDeleteRequest,
-    AuthUserGetRequest, AuthUserGetResponse, AuthUserGrantRoleRequest, AuthUserListResponse,
-    AuthUserRevokeRoleRequest, AuthenticateRequest, AuthenticateResponse,
+    AuthUserGetRequest, AuthUserGrantRoleRequest, AuthUserListResponse, AuthUserRevokeRoleRequest,
+    AuthenticateRequest, AuthenticateResponse,
 };
 use quorate_proto::method::AuthMethod;
 use quorate_store::auth::{Change, GUEST, ROOT, Refusal};
 use quorate_store::{KeyRange, Operation, Requester, Store};
 use tonic::Status;
 
-use super::unary::{decode, framed};
+use super::unary::{decode, framed, prefixed};
 use super::{Api, status};
 use quorate_auth::Caller;
-use quorate_net::memory::{self, CallMemory};
-use quorate_node::{Linearized, LoginError, Node};
+use quorate_net::memory::CallMemory;
+use quorate_node::{Linearized, LoginError};
 
-/// Waits for the memory of a response that has up to `factor` times the bytes of all users and
-/// roles. Most have only a few of them, so none is refused as too large.
-pub(crate) async fn reserve_for_copies(
-    node: &Node,
-    memory: &CallMemory<'_>,
-    factor: u64,
-) -> Result<(), memory::Refusal> {
-    let auth_bytes = node.reader().view(|store| store.auth().bytes()).await;
-    memory.reserve((factor * auth_bytes).min(memory.client().share_bytes() / 2)).await
-}
+/// The memory of a permission in a response without its keys, in bytes: its message in a growing
+/// list, and the overhead of its allocations.
+const PERMISSION_BYTES: u64 = 256;
 
 fn admits_guests(store: &Store) -> bool {
     let auth = store.auth();
@@ -170,16 +165,33 @@ impl AuthApi<'_> {
     async fn list(&self, caller: &Caller, method: AuthMethod) -> Result<Bytes, Status> {
         let (linearized, requester) = self.catch_up(caller).await?;
         self.api.permit_root(&requester).await?;
-        reserve_for_copies(&self.api.node, self.memory, 3).await.map_err(status::no_memory)?;
-        let header = self.api.latest_header();
-        let names = linearized.view(|store| match method {
-            AuthMethod::UserList => store.auth().users().keys().cloned().collect(),
-            _ => store.auth().roles().keys().cloned().collect(),
-        });
-        Ok(framed(&AuthUserListResponse {
-            header,
-            users: names.await.map_err(status::unavailable)?,
-        }))
+        let auth =
+            linearized.view(|store| store.auth().clone()).await.map_err(status::unavailable)?;
+        if method == AuthMethod::UserList {
+            return self.names(|| auth.users().keys()).await;
+        }
+        self.names(|| auth.roles().keys()).await
+    }
+
+    /// The response with a list of names, which are field 2 for users and for roles. Encoding them
+    /// from the store needs no copy, so a member whose users have filled its memory can list them.
+    async fn names<'a, I: Iterator<Item = &'a str>>(
+        &self,
+        names: impl Fn() -> I,
+    ) -> Result<Bytes, Status> {
+        const FIELD: u32 = 2;
+        let head = AuthUserListResponse { header: self.api.latest_header(), users: Vec::new() };
+        let field_len = |name: &str| key_len(FIELD) + length_delimiter_len(name.len()) + name.len();
+        let len = head.encoded_len() + names().map(field_len).sum::<usize>();
+        self.memory.reserve(len as u64).await.map_err(status::no_memory)?;
+        let mut buffer = prefixed(len);
+        head.encode(&mut buffer).expect("the buffer has room for it");
+        for name in names() {
+            encode_key(FIELD, WireType::LengthDelimited, &mut buffer);
+            encode_varint(name.len() as u64, &mut buffer);
+            buffer.extend_from_slice(name.as_bytes());
+        }
+        Ok(buffer.freeze())
     }
 
     async fn user(&self, caller: &Caller, request: AuthUserGetRequest) -> Result<Bytes, Status> {
@@ -188,15 +200,12 @@ impl AuthApi<'_> {
         let is_caller = matches!(&requester, Requester::User { name: user, .. } if **user == name);
         // Check before the lookup, so that other users cannot probe which names exist.
         self.api.permit(&requester, |_, rights| is_caller || rights.is_root()).await?;
-        reserve_for_copies(&self.api.node, self.memory, 3).await.map_err(status::no_memory)?;
-        let header = self.api.latest_header();
-        let roles = linearized.view(|store| {
-            let user = store.auth().users().get(&name)?;
-            Some(store.auth().present_roles(user).cloned().collect())
-        });
-        let roles = roles.await.map_err(status::unavailable)?;
-        let roles = roles.ok_or_else(|| status::auth(Refusal::UserNotFound(name)))?;
-        Ok(framed(&AuthUserGetResponse { header, roles }))
+        let auth =
+            linearized.view(|store| store.auth().clone()).await.map_err(status::unavailable)?;
+        let Some(user) = auth.users().get(&name) else {
+            return Err(status::auth(Refusal::UserNotFound(name)));
+        };
+        self.names(|| auth.present_roles(user)).await
     }
 
     async fn role(&self, caller: &Caller, request: AuthRoleGetRequest) -> Result<Bytes, Status> {
@@ -211,12 +220,15 @@ impl AuthApi<'_> {
                 rights.is_root() || user.is_some_and(|user| user.roles.contains(&name))
             })
             .await?;
-        reserve_for_copies(&self.api.node, self.memory, 8).await.map_err(status::no_memory)?;
-        let header = self.api.latest_header();
-        let role = linearized.view(|store| store.auth().roles().get(&name).cloned());
-        let Some(role) = role.await.map_err(status::unavailable)? else {
+        let auth =
+            linearized.view(|store| store.auth().clone()).await.map_err(status::unavailable)?;
+        let Some(role) = auth.roles().get(&name) else {
             return Err(status::auth(Refusal::RoleNotFound(name)));
         };
+        // The keys are copied to the messages, and from there to the response.
+        let bytes = 2 * auth.roles().row_bytes_of(&name) + PERMISSION_BYTES * role.len() as u64;
+        self.memory.reserve(bytes).await.map_err(status::no_memory)?;
+        let header = self.api.latest_header();
         // The root role needs no stored permissions. Like etcd, report access to all keys.
         let perm = if name == ROOT {
             vec![Permission {
@@ -225,7 +237,7 @@ impl AuthApi<'_> {
                 ..Permission::default()
             }]
         } else {
-            role.iter().map(|(range, access)| convert::permission(range, access)).collect()
+            role.iter().map(|(range, access)| convert::permission(&range, access)).collect()
         };
         Ok(framed(&AuthRoleGetResponse { header, perm }))
     }

@@ -25,7 +25,7 @@ impl Client<'_> {
         &self,
         store: &'a Store,
         recursive: bool,
-    ) -> Result<&'a Rights, Error> {
+    ) -> Result<Rights<'a>, Error> {
         let rights = may_read(store, &self.requester, self.path, recursive);
         rights.map_err(|_| Error::unauthorized())
     }
@@ -41,7 +41,7 @@ pub(super) fn may_read<'a>(
     requester: &Requester,
     path: &[u8],
     recursive: bool,
-) -> Result<&'a Rights, Refusal> {
+) -> Result<Rights<'a>, Refusal> {
     let rights = store.auth().rights(requester)?;
     let may = rights.is_root() || may_all(path, recursive, |range| rights.may_read(range));
     if may { Ok(rights) } else { Err(Refusal::Denied) }

@@ -370,7 +370,7 @@ fn find<'a>(
         return Err(unavailable(Unavailable::Incomplete));
     }
     // If `recursive`, everything below the path is readable. Otherwise each child is checked.
-    let child_rights = (!params.recursive && !rights.is_root()).then(|| rights.clone());
+    let child_rights = (!params.recursive && !rights.is_root()).then(|| rights.into_owned());
     let at = revision_to_read(store, params.revision)?;
     let found = View::new(store, at).find(path);
     *exists = Some(found.is_ok());

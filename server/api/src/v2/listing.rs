@@ -15,7 +15,7 @@ use std::sync::Arc;
 use futures_util::TryStreamExt as _;
 use futures_util::{StreamExt, stream};
 use quorate_net::memory::CallMemory;
-use quorate_store::auth::Rights;
+use quorate_store::auth::OwnedRights;
 use quorate_store::tree::{FileOrDir, GuestScope, Lister, Path, View, WalkStep};
 use quorate_store::{
     ClusterTime, KeyVersion, ReadError, Revision, Store, ValueError, Values, prefetch,
@@ -66,7 +66,7 @@ pub(super) struct ListingOptions {
     pub(super) at: Revision,
     pub(super) recursive: bool,
     /// The rights against which each child is checked; `None` if all children are readable.
-    pub(super) child_rights: Option<Rights>,
+    pub(super) child_rights: Option<OwnedRights>,
     /// The child that is moved to the end.
     pub(super) last: Option<Path>,
     /// Limits the listing for a guest.

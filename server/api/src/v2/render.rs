@@ -2,7 +2,7 @@
 //!
 //! Source: docs/spec/v2-api.md §1.2.
 
-use quorate_store::auth::Rights;
+use quorate_store::auth::OwnedRights;
 use quorate_store::tree::{Event, EventNode, FileOrDir};
 use quorate_store::{
     Action, ClusterTime, Deadline, KeyRange, Revision, UnixMs, ValueError, Values,
@@ -16,7 +16,7 @@ pub(super) struct Nodes {
     /// Used to compute the remaining TTLs.
     now: ClusterTime,
     /// Rights that decide which values are shown below the first node; `None` shows all.
-    child_rights: Option<Rights>,
+    child_rights: Option<OwnedRights>,
     open: Vec<Open>,
 }
 
@@ -28,7 +28,7 @@ struct Open {
 }
 
 impl Nodes {
-    pub(super) fn new(now: ClusterTime, child_rights: Option<Rights>) -> Self {
+    pub(super) fn new(now: ClusterTime, child_rights: Option<OwnedRights>) -> Self {
         Self { now, child_rights, open: Vec::new() }
     }
 
@@ -53,7 +53,10 @@ impl Nodes {
                 let is_requested_node = self.open.is_empty();
                 let key = || KeyRange::point(path.to_vec().into());
                 let is_readable = is_requested_node
-                    || self.child_rights.as_ref().is_none_or(|rights| rights.may_read(&key()));
+                    || self
+                        .child_rights
+                        .as_ref()
+                        .is_none_or(|rights| rights.get().may_read(&key()));
                 let value = is_readable.then(|| version.read(path, values)).transpose()?;
                 let expiry = self.expiry(version.expiry().deadline());
                 fields(out, path, value.as_deref(), false, expiry);

@@ -2,27 +2,33 @@
 //!
 //! Source: docs/spec/v2-api.md §3.4, one-store.md M12.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use axum_core::body::Body;
 use http::{Method, Request, Response, StatusCode};
 use quorate_net::memory::CallMemory;
 use quorate_store::auth::tree::{Patterns, Refusal, Write};
-use quorate_store::auth::{self, Change, ROOT, User};
+use quorate_store::auth::{self, Change, ROOT, Role, User};
 use quorate_store::command::Operation;
-use quorate_store::{Auth, Reply, Requester, Store};
+use quorate_store::{Auth, Reply, Requester};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 use super::request::{check_list, read_body};
 use crate::audit::AuditEntry;
-use crate::grpc::users::reserve_for_copies;
-use crate::web::json::{encode, list};
+use crate::web::json::encode;
 use crate::web::login::{self, Credentials};
 use crate::web::method_not_allowed;
 use crate::web::response::{V2Error, json_message, json_response};
 use quorate_node::Node;
+
+/// The memory of an encoded role without its name and patterns, in bytes.
+const ROLE_BYTES: u64 = 192;
+/// The memory of a name or pattern in lists without its text, in bytes.
+const TEXT_BYTES: u64 = 64;
+/// How many times a text is in memory while it is encoded, with the spare capacity of buffers.
+const TEXT_COPIES: u64 = 5;
 
 type UsersResult = Result<Response<Body>, V2Error>;
 
@@ -59,11 +65,9 @@ pub(super) async fn handle(
         if let Err(response) = login::root(node, credentials).await {
             return Some(response);
         }
-        if let Err(refusal) = reserve_for_copies(node, memory, 8).await {
-            return Some(json_message(StatusCode::SERVICE_UNAVAILABLE, &refusal.to_string()));
-        }
-        let found = |store: &Store| get(node, store.auth(), kind, name);
-        let found = node.reader().view(found).await;
+        let auth = node.reader().view(|store| store.auth().clone()).await;
+        let body = get(memory, &auth, kind, name).await;
+        let found = body.map(|body| json_response(node, StatusCode::OK, body));
         return Some(found.unwrap_or_else(|error| error.into_response(node)));
     }
     let call = match (kind, method == Method::PUT) {
@@ -104,44 +108,108 @@ async fn write(node: &Node, requester: &Requester, write: Write) -> UsersResult 
     Ok(json_response(node, StatusCode::OK, ""))
 }
 
-fn get(node: &Node, auth: &Auth, kind: &str, name: &str) -> UsersResult {
-    let body = match (kind, name) {
+/// Returns the body of the response to a GET.
+async fn get(
+    memory: &CallMemory<'_>,
+    auth: &Auth,
+    kind: &str,
+    name: &str,
+) -> Result<String, V2Error> {
+    // In v2, the root role always exists, whether or not it is stored.
+    let exists = |role: &str| role == ROOT || auth.roles().contains_key(role);
+    match (kind, name) {
         // Go writes `null` for a nil slice.
-        ("users", "") if auth.users().is_empty() => "{\"users\":null}".to_owned(),
+        ("users", "") if auth.users().is_empty() => Ok("{\"users\":null}\n".to_owned()),
         ("users", "") => {
-            let users = auth.users().iter().map(|(name, user)| {
-                let exists = |role: &&str| *role == ROOT || auth.roles().contains_key(*role);
-                user_with(auth, name, roles_of(name, user).filter(exists))
-            });
-            format!("{{\"users\":{}}}", list(users))
+            let roles = encode_roles(memory, auth, || auth.roles().keys().chain([ROOT])).await?;
+            build_body(memory, |out| {
+                out("{\"users\":[");
+                for (position, (name, user)) in auth.users().iter().enumerate() {
+                    out(if position == 0 { "" } else { "," });
+                    write_user(name, user, &roles, out);
+                }
+                out("]}\n");
+            })
+            .await
         }
         ("users", name) => {
-            let user = auth.users().get(name);
-            let user = user.ok_or_else(|| no_user(name))?;
+            let user = auth.users().get(name).ok_or_else(|| no_user(name))?;
             // A deleted role is skipped in the list of users, but is an error for a single user.
-            let missing = |role: &&str| *role != ROOT && !auth.roles().contains_key(*role);
-            if let Some(missing) = roles_of(name, user).find(missing) {
+            if let Some(missing) = roles_of(name, user).find(|role| !exists(role)) {
                 return Err(no_role(missing));
             }
-            user_with(auth, name, roles_of(name, user))
+            let roles = encode_roles(memory, auth, || roles_of(name, user)).await?;
+            build_body(memory, |out| {
+                write_user(name, user, &roles, out);
+                out("\n");
+            })
+            .await
         }
         (_, "") => {
-            // In v2, the root role always exists, whether or not it is stored.
-            let mut names = BTreeSet::from([ROOT]);
-            names.extend(auth.roles().keys().map(String::as_str));
-            let roles = names.into_iter().map(|name| role(auth, name));
-            format!("{{\"roles\":{}}}", list(roles))
+            let roles = encode_roles(memory, auth, || auth.roles().keys().chain([ROOT])).await?;
+            build_body(memory, |out| {
+                out("{\"roles\":[");
+                write_items(roles.values(), out);
+                out("]}\n");
+            })
+            .await
         }
-        (_, name) if name == ROOT || auth.roles().contains_key(name) => role(auth, name),
-        (_, name) => return Err(no_role(name)),
-    };
-    Ok(json_response(node, StatusCode::OK, body + "\n"))
+        (_, name) if exists(name) => {
+            reserve(memory, encoding_bytes(name, auth.roles().get(name))).await?;
+            Ok(role(auth, name) + "\n")
+        }
+        (_, name) => Err(no_role(name)),
+    }
+}
+
+/// Encodes each of these roles once. A list of users repeats a role for each of its users.
+async fn encode_roles<'a, I: Iterator<Item = &'a str>>(
+    memory: &CallMemory<'_>,
+    auth: &Auth,
+    names: impl Fn() -> I,
+) -> Result<BTreeMap<&'a str, String>, V2Error> {
+    let bytes = names().map(|name| encoding_bytes(name, auth.roles().get(name))).sum();
+    reserve(memory, bytes).await?;
+    Ok(names().map(|name| (name, role(auth, name))).collect())
+}
+
+/// The memory that encoding a role takes, in bytes.
+fn encoding_bytes(name: &str, role: Option<&Role>) -> u64 {
+    let ranges = role.into_iter().flat_map(Role::iter);
+    let patterns = ranges.map(|(range, _)| 2 * text_bytes(&range.start));
+    ROLE_BYTES + text_bytes(name.as_bytes()) + patterns.sum::<u64>()
+}
+
+/// The memory that encoding a name or a pattern takes, in bytes.
+fn text_bytes(text: &[u8]) -> u64 {
+    let is_plain = |byte: &&u8| byte.is_ascii_alphanumeric() || b"/-_.:".contains(byte);
+    let plain_len = text.iter().filter(is_plain).count();
+    // Any other byte may need an escape such as `\u003c`.
+    let escaped_len = plain_len + 6 * (text.len() - plain_len);
+    TEXT_BYTES + TEXT_COPIES * escaped_len as u64
+}
+
+/// Runs `write` once to measure a body and reserve its memory, and again to build it.
+async fn build_body(
+    memory: &CallMemory<'_>,
+    write: impl Fn(&mut dyn FnMut(&str)),
+) -> Result<String, V2Error> {
+    let mut len = 0;
+    write(&mut |part| len += part.len());
+    reserve(memory, len as u64).await?;
+    let mut body = String::with_capacity(len);
+    write(&mut |part| body.push_str(part));
+    Ok(body)
+}
+
+async fn reserve(memory: &CallMemory<'_>, bytes: u64) -> Result<(), V2Error> {
+    memory.reserve(bytes).await.map_err(V2Error::unavailable)
 }
 
 /// Returns a user's roles. In v2, user root always has role root.
 fn roles_of<'a>(name: &str, user: &'a User) -> impl Iterator<Item = &'a str> {
     let is_added = name == ROOT && !user.roles.contains(ROOT);
-    let roles = user.roles.iter().map(String::as_str);
+    let roles = user.roles.iter();
     roles.chain(is_added.then_some(ROOT))
 }
 
@@ -191,6 +259,9 @@ async fn put_user(
     let auth::Reply::User { created, roles } = change(node, requester, write).await? else {
         unreachable!("the reply to a put of a user has the user's roles");
     };
+    let roles = roles.names();
+    // The change is applied, so the response cannot be refused.
+    memory.charge(roles.iter().map(|role| text_bytes(role.as_bytes())).sum());
     // `null` for a new user without a list of roles.
     let roles = (!created || !roles.is_empty() || are_roles_given).then_some(roles);
     let name = encode(name);
@@ -272,6 +343,8 @@ async fn put_role(
     let auth::Reply::Role(updated) = change(node, requester, write).await? else {
         unreachable!("the reply to an update of a role has the role");
     };
+    // The change is applied, so the response cannot be refused.
+    memory.charge(encoding_bytes(&name, Some(&updated)));
     let body = role_of(&name, Patterns::of(&updated)) + "\n";
     Ok(json_response(node, StatusCode::OK, body))
 }
@@ -294,6 +367,9 @@ async fn change(node: &Node, requester: &Requester, write: Write) -> Result<auth
         Err(quorate_store::Refusal::Auth(auth::Refusal::Tree(refusal))) => Err(refused(refusal)),
         Err(quorate_store::Refusal::Auth(_)) => {
             Err(V2Error(401, "Insufficient credentials".to_owned()))
+        }
+        Err(refusal @ quorate_store::Refusal::AuthMemoryFull) => {
+            Err(V2Error(507, refusal.to_string()))
         }
         Err(refusal) => Err(V2Error(400, refusal.to_string())),
         Ok(other) => unreachable!("a change of users is answered by {other:?}"),
@@ -367,12 +443,25 @@ fn in_lower_case(value: Value) -> Value {
     }
 }
 
-/// Encodes a user with complete roles. The field is omitted if there are none.
-fn user_with<'a>(auth: &Auth, name: &str, roles: impl Iterator<Item = &'a str>) -> String {
-    let name = encode(name);
-    match list(roles.map(|name| role(auth, name))) {
-        none if none == "[]" => format!("{{\"user\":{name}}}"),
-        roles => format!("{{\"user\":{name},\"roles\":{roles}}}"),
+/// Writes a user with those of its roles that are among the encoded `roles`. The field is omitted
+/// if there are none.
+fn write_user(name: &str, user: &User, roles: &BTreeMap<&str, String>, out: &mut dyn FnMut(&str)) {
+    out("{\"user\":");
+    out(&encode(name));
+    let mut roles = roles_of(name, user).filter_map(|role| roles.get(role)).peekable();
+    if roles.peek().is_some() {
+        out(",\"roles\":[");
+        write_items(roles, out);
+        out("]");
+    }
+    out("}");
+}
+
+/// Writes the items of a JSON array.
+fn write_items<'a>(items: impl Iterator<Item = &'a String>, out: &mut dyn FnMut(&str)) {
+    for (position, item) in items.enumerate() {
+        out(if position == 0 { "" } else { "," });
+        out(item);
     }
 }
 

@@ -291,7 +291,7 @@ impl Host for SimHost<'_> {
             | Event::Disconnected { .. } => MemberEvent::Logs(event),
             Event::Resources { kinds, memory, .. } => {
                 self.member.kinds = kinds;
-                self.member.is_memory_full = memory.is_full;
+                self.member.memory_use = memory;
                 return;
             }
             Event::Quarantine(None) | Event::DialFailed { .. } | Event::Throttled => return,

@@ -187,7 +187,7 @@ impl SimMember {
             limits,
             resources: Default::default(),
             kinds,
-            is_memory_full: false,
+            memory_use: Default::default(),
             refusals: Space::default(),
             kept_disks: Vec::new(),
             log: LogWriter::new(

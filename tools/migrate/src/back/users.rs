@@ -57,7 +57,7 @@ fn stale(old: &Auth, new: &Auth) -> Vec<String> {
         let cluster = if old.is_enabled() { "etcd" } else { "the new cluster" };
         differences.push(format!("only {cluster} has authentication enabled"));
     }
-    for (name, user) in old.users() {
+    for (name, user) in old.users().iter() {
         let Some(new_user) = new.users().get(name) else {
             differences.push(format!("only etcd has user {name:?}"));
             continue;
@@ -69,7 +69,7 @@ fn stale(old: &Auth, new: &Auth) -> Vec<String> {
             differences.push(format!("the password of user {name:?} was set separately"));
         }
     }
-    for (name, role) in old.roles() {
+    for (name, role) in old.roles().iter() {
         match new.roles().get(name) {
             Some(new_role) if new_role == role => {}
             Some(_) => differences.push(format!("role {name:?} has different permissions")),
@@ -82,10 +82,10 @@ fn stale(old: &Auth, new: &Auth) -> Vec<String> {
 /// Describes the users and roles that only the new cluster has.
 fn added(old: &Auth, new: &Auth) -> Vec<String> {
     let mut differences = Vec::new();
-    for name in new.users().keys().filter(|name| !old.users().contains_key(*name)) {
+    for name in new.users().keys().filter(|name| !old.users().contains_key(name)) {
         differences.push(format!("only the new cluster has user {name:?}"));
     }
-    for name in new.roles().keys().filter(|name| !old.roles().contains_key(*name)) {
+    for name in new.roles().keys().filter(|name| !old.roles().contains_key(name)) {
         differences.push(format!("only the new cluster has role {name:?}"));
     }
     differences

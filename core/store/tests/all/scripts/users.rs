@@ -15,6 +15,7 @@
 //! may read RANGE | may write RANGE                whoever asks
 //! ```
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use quorate_store::auth::tree::{Patterns, Write};
@@ -123,19 +124,20 @@ pub(crate) fn tree(words: &mut Words<'_>) -> Read<Operation> {
 pub(crate) fn show(auth: &Auth) -> String {
     let enabled = if auth.is_enabled() { "on" } else { "off" };
     let mut out = format!("users: {enabled}, auth revision {}\n", auth.revision());
-    for (name, role) in auth.roles() {
+    for (name, role) in auth.roles().iter() {
         let _ = write!(out, "role {name}:");
-        for (range, access) in role {
+        for (range, access) in role.iter() {
             let read = if access.read { "r" } else { "" };
             let write = if access.write { "w" } else { "" };
-            let _ = write!(out, " {read}{write} {}", format_range(range));
+            let _ = write!(out, " {read}{write} {}", format_range(&range));
         }
         let _ = writeln!(out, "  (v2 {:?})", Patterns::of(role));
     }
-    for (name, user) in auth.users() {
+    for (name, user) in auth.users().iter() {
         let password = user.password.as_deref().unwrap_or("without");
         let present: Vec<_> = auth.present_roles(user).collect();
-        let _ = writeln!(out, "user {name}: {password}, {:?} of {:?}", present, user.roles);
+        let roles: BTreeSet<_> = user.roles.iter().collect();
+        let _ = writeln!(out, "user {name}: {password}, {present:?} of {roles:?}");
     }
     out
 }

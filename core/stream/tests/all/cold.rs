@@ -22,7 +22,7 @@ const VALUE: [u8; 2_048] = [7; _];
 
 /// A log of equal values. Only those that were requested before the last load are in memory.
 #[derive(Default)]
-struct ColdLog {
+pub(crate) struct ColdLog {
     requested: RefCell<BTreeSet<ValueAt>>,
     loaded: BTreeSet<ValueAt>,
 }

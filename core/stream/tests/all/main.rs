@@ -1,0 +1,4 @@
+//! Tests watches against a real store.
+
+mod cold;
+mod users;
