@@ -202,6 +202,7 @@ impl Connection {
                     self.sending.being_read.clear();
                     self.sending.waiting = 0;
                     self.sending.short_bytes = 0;
+                    self.sending.reserved_bytes = 0;
                     return Err(fault);
                 }
             }
@@ -450,6 +451,9 @@ impl Connection {
             self.sending.waiting -= stream.body.len();
         }
         self.sending.short_bytes -= stream.short_bytes;
+        if stream.is_reserved {
+            self.sending.reserved_bytes -= stream.short_bytes;
+        }
         if stream.is_being_read {
             self.sending.being_read.remove(&id);
         }

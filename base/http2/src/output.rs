@@ -22,9 +22,18 @@ pub struct Output {
     pub(crate) buffer: Vec<u8>,
     /// How much of the buffer has been sent.
     sent: usize,
-    /// Uncopied data, each with its position in the buffer.
-    shared: VecDeque<(usize, Bytes)>,
+    shared: VecDeque<Uncopied>,
     shared_bytes: usize,
+    /// See [`crate::Connection::reserved_bytes`].
+    pub(crate) reserved_bytes: usize,
+}
+
+#[derive(Debug)]
+struct Uncopied {
+    /// Its position in the buffer.
+    at: usize,
+    data: Bytes,
+    is_reserved: bool,
 }
 
 impl Output {
@@ -47,12 +56,12 @@ impl Output {
 
     /// Fills `to` with the next bytes to send, and returns the number of slices used.
     pub fn slices<'a>(&'a self, to: &mut [IoSlice<'a>]) -> usize {
-        let begins = std::iter::once(self.sent).chain(self.shared.iter().map(|(at, _)| *at));
-        let between = begins.zip(&self.shared).flat_map(|(begin, (end, data))| {
-            let small = &self.buffer[begin..*end];
-            [small, data]
+        let begins = std::iter::once(self.sent).chain(self.shared.iter().map(|piece| piece.at));
+        let between = begins.zip(&self.shared).flat_map(|(begin, piece)| {
+            let small = &self.buffer[begin..piece.at];
+            [small, &piece.data]
         });
-        let tail_start = self.shared.back().map_or(self.sent, |(at, _)| *at);
+        let tail_start = self.shared.back().map_or(self.sent, |piece| piece.at);
         let all = between.chain(std::iter::once(&self.buffer[tail_start..]));
         let mut count = 0;
         for (slot, slice) in to.iter_mut().zip(all.filter(|slice| !slice.is_empty())) {
@@ -64,12 +73,15 @@ impl Output {
 
     /// Removes `count` bytes that have been sent.
     pub fn advance(&mut self, mut count: usize) {
-        while let Some((before, data)) = self.shared.front_mut() {
-            let small = count.min(*before - self.sent);
+        while let Some(Uncopied { at, data, is_reserved }) = self.shared.front_mut() {
+            let small = count.min(*at - self.sent);
             let large = (count - small).min(data.len());
             self.sent += small;
             data.advance(large);
             self.shared_bytes -= large;
+            if *is_reserved {
+                self.reserved_bytes -= large;
+            }
             count -= small + large;
             if !data.is_empty() {
                 break;
@@ -83,7 +95,7 @@ impl Output {
             self.sent = 0;
         } else if self.sent >= MAX_SENT_BYTES {
             self.buffer.drain(..self.sent);
-            self.shared.iter_mut().for_each(|(before, _)| *before -= self.sent);
+            self.shared.iter_mut().for_each(|piece| piece.at -= self.sent);
             self.sent = 0;
         }
     }
@@ -105,12 +117,15 @@ impl Output {
         }
     }
 
-    pub(crate) fn add(&mut self, data: Bytes) {
+    pub(crate) fn add(&mut self, data: Bytes, is_reserved: bool) {
         if data.len() < SHARED_BYTES {
             self.buffer.extend_from_slice(&data);
         } else {
             self.shared_bytes += data.len();
-            self.shared.push_back((self.buffer.len(), data));
+            if is_reserved {
+                self.reserved_bytes += data.len();
+            }
+            self.shared.push_back(Uncopied { at: self.buffer.len(), data, is_reserved });
         }
     }
 }
@@ -130,7 +145,7 @@ mod tests {
                 let len = step * 7_919 % 6_000;
                 let data: Vec<u8> = (0..len).map(|at| (at + step) as u8).collect();
                 expected.extend_from_slice(&data);
-                output.add(data.into());
+                output.add(data.into(), step % 3 == 0);
                 let mut left = takes;
                 let mut slices = [IoSlice::new(&[]); 3];
                 let count = output.slices(&mut slices);
@@ -150,6 +165,7 @@ mod tests {
                 output.advance(taken.len());
                 sent.extend(taken);
             }
+            assert_eq!(output.reserved_bytes, 0);
             assert!(sent == expected, "U1, {takes} bytes a write");
         }
     }

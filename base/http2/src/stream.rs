@@ -26,6 +26,8 @@ pub(crate) struct Stream {
     pub(crate) is_counted: bool,
     /// What `body` counts in [`crate::Connection::short_bytes`].
     pub(crate) short_bytes: usize,
+    /// Whether `body` is from [`crate::Connection::reserved_data`].
+    pub(crate) is_reserved: bool,
     pub(crate) end: BodyEnd,
     /// Whether it is in the queue of streams that can send.
     pub(crate) queued: bool,

@@ -217,7 +217,7 @@ impl<H: Handler> Connection<H> {
                 }
                 // PACING-2: so far, hyper has only filled the buffer.
                 output.write_out(context);
-                charge.update(0, output.len() as u64, open.sent_bytes.get());
+                charge.update(0, output.len() as u64, 0, open.sent_bytes.get());
                 served.map_err(io::Error::other)
             });
             served.await

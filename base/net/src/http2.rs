@@ -206,7 +206,9 @@ impl<'a, H: Handler> Serving<'a, H> {
 
     fn update_charge(&mut self) {
         let unsent_bytes = self.http2.short_bytes() as u64;
-        self.charge.update(self.call_bytes, unsent_bytes, self.stream.open.sent_bytes.get());
+        let shared_bytes = self.http2.reserved_bytes() as u64;
+        let sent_bytes = self.stream.open.sent_bytes.get();
+        self.charge.update(self.call_bytes, unsent_bytes, shared_bytes, sent_bytes);
     }
 
     /// Whether calls must wait until the client has read responses.

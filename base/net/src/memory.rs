@@ -10,6 +10,7 @@
 //! | finds that out while it has the store locked | [`CallMemory::cover`]; the reader repeats it |
 //! | returns a body that reserves memory | [`CallMemory::share`] |
 //! | keeps memory for longer | [`Client::reservation`] |
+//! | sends a buffer that other calls send, too | [`Client::try_share`] |
 //! | starts a thread that finds out what it needs | [`Client::blocking_reserve`] |
 //!
 //! What a call has reserved ends with the next piece of its response. A long piece then takes a

@@ -120,10 +120,21 @@ impl<C: Send + Sync + 'static> Pool<C> {
     }
 
     pub(crate) fn open(&self, connection: &Arc<C>, owner: Owner, purpose: Purpose) -> HoldId {
-        let client = client_id(connection);
-        let mut state = self.lock();
-        state.clients.entry(client).or_insert_with(|| (connection.clone(), 0)).1 += 1;
-        state.ledger.open(owner, client, purpose)
+        self.lock().open(connection, owner, purpose)
+    }
+
+    /// Opens a hold, and changes it at once. `change` also gets the time, in milliseconds.
+    pub(crate) fn open_with<T>(
+        self: &Arc<Self>,
+        connection: &Arc<C>,
+        owner: Owner,
+        purpose: Purpose,
+        change: impl FnOnce(&mut Ledger, HoldId, u64) -> T,
+    ) -> (HoldId, T) {
+        self.update(|state, now_ms| {
+            let id = state.open(connection, owner, purpose);
+            (id, change(&mut state.ledger, id, now_ms))
+        })
     }
 
     pub(crate) fn close(self: &Arc<Self>, connection: &Arc<C>, id: HoldId) {
@@ -201,6 +212,14 @@ impl<C: Send + Sync + 'static> Pool<C> {
 
     fn lock(&self) -> MutexGuard<'_, State<C>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl<C> State<C> {
+    fn open(&mut self, connection: &Arc<C>, owner: Owner, purpose: Purpose) -> HoldId {
+        let client = client_id(connection);
+        self.clients.entry(client).or_insert_with(|| (connection.clone(), 0)).1 += 1;
+        self.ledger.open(owner, client, purpose)
     }
 }
 

@@ -142,7 +142,9 @@ impl Balance {
         // Input cannot wait, so some of it is accepted even while other holds use up the share.
         let is_exempt = purpose.is_arriving() && purpose_bytes <= share / 16;
         // Nor can a new call, and small ones must be served while large work fills the share.
-        let margin = if purpose == Purpose::Resident { share / 16 } else { 0 };
+        // Output exists already: without room for a shared buffer, it would count for each client.
+        let has_margin = matches!(purpose, Purpose::Resident | Purpose::Output);
+        let margin = if has_margin { share / 16 } else { 0 };
         is_exempt || self.total().saturating_add(bytes) <= share.saturating_add(margin)
     }
 }

@@ -162,8 +162,7 @@ impl Ledger {
     /// Lets a hold for [`Purpose::Output`] keep a buffer alive that others may keep, too.
     ///
     /// # Errors
-    /// If the buffer is new to the hold's owner or to the pool, and work of its size could not
-    /// begin there now.
+    /// If the buffer is new to the hold's owner or to the pool, and does not fit there.
     pub fn try_share(
         &mut self,
         id: HoldId,
@@ -174,10 +173,10 @@ impl Ledger {
         let hold = self.hold(id);
         if !self.accounts.get(&hold.owner).totals.has_buffer(buffer) {
             self.check_size(hold, buffer.bytes)?;
-            self.check_share(id, Purpose::Work, buffer.bytes)?;
+            self.check_share(id, Purpose::Output, buffer.bytes)?;
         }
-        if !self.is_shared(buffer) {
-            self.check_pool(Purpose::Work, buffer.bytes)?;
+        if !self.pool.has_buffer(buffer) {
+            self.check_pool(Purpose::Output, buffer.bytes)?;
         }
         self.share(id, buffer);
         Ok(())
@@ -192,11 +191,6 @@ impl Ledger {
             hold.shared = Some(buffer);
             hold.is_overdue = false;
         });
-    }
-
-    /// Whether any hold shares this buffer.
-    pub fn is_shared(&self, buffer: SharedBuffer) -> bool {
-        self.pool.has_buffer(buffer)
     }
 
     /// Notes since when a hold has waited for its client, or that it no longer does.

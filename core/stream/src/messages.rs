@@ -125,7 +125,7 @@ pub enum CreateError {
 pub struct Event {
     /// What it adds to a response.
     pub bytes: Bytes,
-    /// See [`Output::memory_bytes`].
+    /// See [`Output::memory_bytes`]. It is less if `bytes` are shared, and reserved as such.
     pub memory_bytes: u64,
 }
 

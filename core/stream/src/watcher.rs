@@ -300,7 +300,9 @@ impl Watcher {
             long.needed_bytes = batch.memory_bytes + batch.memory_bytes / 2 + event_bytes;
             long.sub = long.unsent_sub;
         } else {
-            long.measured_bytes = Some(batch.memory_bytes);
+            // From the start: events that were shared with other watchers may not be next time.
+            long.sub = 0;
+            long.measured_bytes = Some(0);
         }
         Position::WithinRevision
     }

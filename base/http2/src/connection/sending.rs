@@ -38,8 +38,9 @@ pub(crate) struct Sending {
     changes: u32,
     /// Buffered data of all streams that count, in bytes.
     pub(crate) waiting: usize,
-    /// The sum of the streams' `short_bytes`.
+    /// The sum of the streams' `short_bytes`, and the part of it that is reserved.
     pub(crate) short_bytes: usize,
+    pub(crate) reserved_bytes: usize,
     /// Streams with data and an open window.
     queue: VecDeque<u32>,
     /// Streams whose callers wait until the output has room.
@@ -57,6 +58,7 @@ impl Default for Sending {
             changes: 0,
             waiting: 0,
             short_bytes: 0,
+            reserved_bytes: 0,
             queue: VecDeque::new(),
             awaiting_room: VecDeque::new(),
             being_read: BTreeSet::new(),
@@ -97,6 +99,18 @@ impl Connection {
             state.end = BodyEnd::End;
         }
         self.write(stream);
+    }
+
+    /// Like [`Self::data`], for data that also counts in [`Self::reserved_bytes`].
+    pub fn reserved_data(&mut self, stream: u32, data: Bytes, ended: bool) {
+        let Some(state) = self.streams.get_mut(&stream) else {
+            return;
+        };
+        state.is_reserved = true;
+        if data.len() < self.limits.long_data_bytes {
+            self.sending.reserved_bytes += data.len();
+        }
+        self.data(stream, data, ended);
     }
 
     /// Ends a response, with or without trailers.
@@ -204,6 +218,12 @@ impl Connection {
         self.sending.short_bytes + self.sending.output.len()
     }
 
+    /// The part of [`Self::short_bytes`] whose memory the caller has reserved in another way.
+    #[inline]
+    pub fn reserved_bytes(&self) -> usize {
+        self.sending.reserved_bytes + self.sending.output.reserved_bytes
+    }
+
     /// Whether the client has enlarged this stream's window, which shows that it reads the data.
     pub fn is_being_read(&self, stream: u32) -> bool {
         let state = self.streams.get(&stream);
@@ -252,7 +272,7 @@ impl Connection {
             ended = stream.body.is_empty() && matches!(stream.end, BodyEnd::End);
             let flags = if ended { frame::END_STREAM } else { 0 };
             frame::put_head(&mut sending.output.buffer, frame::DATA, flags, id, len);
-            sending.output.add(data);
+            sending.output.add(data, stream.is_reserved);
             stream.sendable -= len as i64;
             sending.window -= len as i64;
             test_assert!(
@@ -260,6 +280,10 @@ impl Connection {
                 "SENDING-1: data stays within the windows"
             );
             left -= len;
+        }
+        if stream.is_reserved {
+            stream.is_reserved = false;
+            sending.reserved_bytes -= stream.short_bytes;
         }
         sending.short_bytes -= std::mem::take(&mut stream.short_bytes);
         // An empty body would keep the buffer of the last data.

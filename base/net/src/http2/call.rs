@@ -223,7 +223,11 @@ impl Sending<'_> {
             let ended = match frame.into_data() {
                 Ok(data) => {
                     let ended = self.body.is_end_stream();
-                    http2.data(stream, self.memory.hand_over(data), ended);
+                    if self.memory.is_piece_shared() {
+                        http2.reserved_data(stream, self.memory.hand_over(data), ended);
+                    } else {
+                        http2.data(stream, self.memory.hand_over(data), ended);
+                    }
                     ended
                 }
                 Err(frame) => {

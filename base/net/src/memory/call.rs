@@ -33,8 +33,10 @@ pub struct CallMemory<'a> {
 /// What the handles of a call have in common. One task uses them all, so the lock is uncontended.
 #[derive(Default)]
 struct Shared {
-    /// Whether `reserved` is present, so that a short piece needs no lock.
+    /// Whether the next piece has anything to end, so that a short one needs no lock.
     has_reserved: AtomicBool,
+    /// See [`CallMemory::note_shared_piece`].
+    is_piece_shared: AtomicBool,
     reserved: Mutex<Option<Box<Reserved>>>,
 }
 
@@ -239,6 +241,20 @@ impl<'a> CallMemory<'a> {
         polled.unwrap_or(Poll::Ready(Ok(())))
     }
 
+    /// Notes that other calls may send the same buffer as the next piece of the response, so that
+    /// it counts only once. The piece must be from [`Client::try_share`], or be a long one for
+    /// which the call has reserved memory.
+    pub fn note_shared_piece(&self) {
+        let shared = self.shared.get_or_init(Arc::default);
+        shared.is_piece_shared.store(true, Relaxed);
+        shared.has_reserved.store(true, Relaxed);
+    }
+
+    #[inline]
+    pub(crate) fn is_piece_shared(&self) -> bool {
+        self.shared.get().is_some_and(|shared| shared.is_piece_shared.load(Relaxed))
+    }
+
     /// Ends the reservations for a piece of the response. A long piece gets one of its own.
     #[inline]
     pub(crate) fn hand_over(&self, mut piece: Bytes) -> Bytes {
@@ -255,6 +271,9 @@ impl<'a> CallMemory<'a> {
 
     #[cold]
     fn charge_output(&self, piece: Bytes) -> Bytes {
+        if self.is_piece_shared() {
+            return self.client.share_until_read(piece);
+        }
         let mut reservation = self.client.reservation(Purpose::Output);
         reservation.charge(piece.len() as u64);
         reservation.await_client(true);
@@ -292,6 +311,7 @@ impl Shared {
     #[cold]
     fn release(&self) {
         self.has_reserved.store(false, Relaxed);
+        self.is_piece_shared.store(false, Relaxed);
         *self.lock() = None;
     }
 

@@ -48,22 +48,29 @@ impl ConnectionCharge {
     }
 
     /// Call this after each poll. The calls have `call_bytes`, their short responses
-    /// `unsent_bytes`, and the connection has sent `sent_bytes` since it began.
+    /// `unsent_bytes`, of which `shared_bytes` have reservations of their own. The connection has
+    /// sent `sent_bytes` since it began.
     #[inline]
-    pub(crate) fn update(&mut self, call_bytes: u64, unsent_bytes: u64, sent_bytes: u64) {
+    pub(crate) fn update(
+        &mut self,
+        call_bytes: u64,
+        unsent_bytes: u64,
+        shared_bytes: u64,
+        sent_bytes: u64,
+    ) {
         // After most polls, everything was sent, and nothing is reserved.
         let counted_bytes = unsent_bytes | self.calls.bytes() | self.output.bytes();
         if counted_bytes != 0 || self.due_bytes.is_some() {
-            self.resize(call_bytes, unsent_bytes, sent_bytes);
+            self.resize(call_bytes, unsent_bytes, shared_bytes, sent_bytes);
         }
     }
 
-    fn resize(&mut self, call_bytes: u64, unsent_bytes: u64, sent_bytes: u64) {
+    fn resize(&mut self, call_bytes: u64, unsent_bytes: u64, shared_bytes: u64, sent_bytes: u64) {
         if call_bytes + ALLOWANCE_BYTES <= self.calls.bytes() {
             self.calls.shrink(if call_bytes < ALLOWANCE_BYTES { 0 } else { call_bytes });
         }
         // Their buffers double.
-        let bytes = 2 * unsent_bytes;
+        let bytes = 2 * (unsent_bytes - shared_bytes);
         if bytes.abs_diff(self.output.bytes()) >= ALLOWANCE_BYTES {
             if self.output.bytes() == 0 {
                 // The client may have logged in since the last charge.

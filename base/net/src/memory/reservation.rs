@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use quorate_memory::{HoldId, Purpose, Refusal};
+use quorate_memory::{HoldId, Ledger, Purpose, Refusal, SharedBuffer};
 
 use super::ALLOWANCE_BYTES;
 use crate::open::OpenConnection;
@@ -97,6 +97,23 @@ impl Reservation {
                 connection.pool.refusals.increment();
             }
             resized?;
+        }
+        self.note_size(bytes);
+        Ok(())
+    }
+
+    /// Like [`Self::try_resize`], but only if `spare_bytes` more would fit, too.
+    ///
+    /// # Errors
+    /// If they do not. It then keeps its size.
+    pub fn try_resize_with_spare(&mut self, bytes: u64, spare_bytes: u64) -> Result<(), Refusal> {
+        if let Some((connection, id)) = self.open() {
+            let resized = connection.pool.with_ledger(|ledger, now_ms| {
+                ledger.try_resize(id, bytes.saturating_add(spare_bytes), now_ms)?;
+                ledger.charge(id, bytes, now_ms);
+                Ok(())
+            });
+            resized.inspect_err(|_| connection.pool.refusals.increment())?;
         }
         self.note_size(bytes);
         Ok(())
@@ -198,6 +215,48 @@ impl Client {
         Reservation { client: self.clone(), purpose, bytes: 0, hold: None }
     }
 
+    /// Returns the same bytes, which stay reserved until their last part is dropped. The buffer
+    /// counts once, however many clients share it in this way.
+    ///
+    /// # Errors
+    /// If it does not count for this client's user yet, and does not fit.
+    pub fn try_share(&self, buffer: &Bytes) -> Result<Bytes, Refusal> {
+        let identity = identity(buffer);
+        let reservation = self.open_shared(identity.bytes, |ledger, id, now_ms| {
+            ledger.try_share(id, identity, now_ms)
+        })?;
+        Ok(Reservation::attach(reservation, buffer.clone()))
+    }
+
+    /// Like [`Self::try_share`], for a buffer that the client has reserved already. From now on,
+    /// only the client can end it, by reading.
+    pub(super) fn share_until_read(&self, buffer: Bytes) -> Bytes {
+        let identity = identity(&buffer);
+        let Ok(reservation) = self.open_shared(identity.bytes, |ledger, id, now_ms| {
+            ledger.share(id, identity);
+            ledger.await_client(id, Some(now_ms));
+            Ok::<_, !>(())
+        });
+        Reservation::attach(reservation, buffer)
+    }
+
+    /// Opens a hold and calls `share` for it, and takes the pool's lock only once for both.
+    fn open_shared<E>(
+        &self,
+        bytes: u64,
+        share: impl FnOnce(&mut Ledger, HoldId, u64) -> Result<(), E>,
+    ) -> Result<Reservation, E> {
+        let mut reservation = self.reservation(Purpose::Output);
+        if let Some(connection) = &self.0 {
+            let owner = connection.memory_owner();
+            let (id, shared) = connection.pool.open_with(connection, owner, Purpose::Output, share);
+            reservation.hold = Some(id);
+            shared?;
+        }
+        reservation.note_size(bytes);
+        Ok(reservation)
+    }
+
     /// Blocks this thread until it is the client's turn for `bytes`.
     ///
     /// # Errors
@@ -210,6 +269,11 @@ impl Client {
         // The thread may be inside a runtime of its own, which cannot run meanwhile.
         futures_executor::block_on(tokio::task::unconstrained(reservation.wait(bytes, 0)))
     }
+}
+
+/// A reservation keeps its buffer allocated, so no other buffer has that address meanwhile.
+fn identity(buffer: &Bytes) -> SharedBuffer {
+    SharedBuffer { address: buffer.as_ptr().addr() as u64, bytes: buffer.len() as u64 }
 }
 
 /// The buffer is the first field, so that it is freed before its memory is granted again.

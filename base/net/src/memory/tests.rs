@@ -40,6 +40,28 @@ fn a_long_piece_keeps_its_length_reserved_until_its_last_part_is_dropped() {
 }
 
 #[test]
+fn a_shared_piece_counts_once_until_the_last_connection_drops_it() {
+    let pool = pool(10 * MIB);
+    let buffer = Bytes::from(vec![0; 6 * MIB as usize]);
+    let mut pieces = Vec::new();
+    for _ in 0..10 {
+        let client = Client::of(&connection(&pool));
+        let memory = CallMemory::new(&client);
+        let piece = client.try_share(&buffer).unwrap();
+        memory.note_shared_piece();
+        pieces.push(memory.hand_over(piece));
+        assert!(!memory.is_piece_shared());
+    }
+    let client = Client::of(&connection(&pool));
+    assert_eq!(client.try_share(&Bytes::copy_from_slice(&buffer)), Err(Refusal::Busy));
+    while !pieces.is_empty() {
+        assert_eq!(pool.reserved_bytes(), 6 * MIB);
+        pieces.remove(0);
+    }
+    assert_eq!(pool.reserved_bytes(), 0);
+}
+
+#[test]
 fn a_cancelled_call_gives_back_what_it_was_granted_meanwhile() {
     let pool = pool(10 * MIB);
     let client = Client::of(&connection(&pool));
@@ -133,7 +155,7 @@ fn calls_are_refused_beyond_three_quarters_of_the_pool_until_others_end() {
     assert!(first.admits_calls(12 * MIB));
     assert!(second.admits_calls(ALLOWANCE_BYTES - 1));
     assert!(!second.admits_calls(MIB));
-    first.update(0, 0, 0);
+    first.update(0, 0, 0, 0);
     assert!(second.admits_calls(MIB));
     assert_eq!(pool.reserved_bytes(), MIB);
 }

@@ -71,7 +71,7 @@ impl PlainLedger {
         for group in [Some(self.holds[&id].owner.clone()), None] {
             if !self.members(&group).any(|(_, hold)| hold.shared == Some(buffer)) {
                 self.check_size(id, buffer.bytes)?;
-                self.check_room(group, Purpose::Work, buffer.bytes)?;
+                self.check_room(group, Purpose::Output, buffer.bytes)?;
             }
         }
         self.change(id).shared = Some(buffer);

@@ -55,7 +55,7 @@ impl Default for EventCache {
 
 impl EventCache {
     /// Returns the event for a change of a key, from the cache if it is there. First calls
-    /// `reserve` with its length.
+    /// `reserve` with its length, and with the event if it is cached.
     ///
     /// # Errors
     /// If a value of the change cannot be read from the log; that of `reserve`.
@@ -63,7 +63,7 @@ impl EventCache {
         &self,
         source: EventSource<'_>,
         pause_count: u64,
-        reserve: impl FnOnce(usize) -> Result<(), ValueError>,
+        reserve: impl FnOnce(usize, Option<&Bytes>) -> Result<(), ValueError>,
     ) -> Result<Bytes, ValueError> {
         let change = source.change;
         let has_prev = source.with_previous;
@@ -82,7 +82,7 @@ impl EventCache {
         if let Some((found, event)) = &*cached
             && *found == event_key
         {
-            reserve(event.len())?;
+            reserve(event.len(), Some(event))?;
             return Ok(event.clone());
         }
         // The next events are probably needed, too. Only their first watcher gets here.
@@ -92,7 +92,7 @@ impl EventCache {
             source.store.prefetch_changes(change.position());
         }
         let layout = EventLayout::of(source);
-        reserve(layout.len())?;
+        reserve(layout.len(), None)?;
         let event = layout.encode(source.values)?;
         let previous = cached.replace((event_key, event.clone()));
         self.bytes.fetch_add(event.len(), Relaxed);
@@ -215,7 +215,7 @@ mod tests {
         store.apply(command, LogPosition::default(), &NoValues).unwrap();
         let change = store.changes(Revision::FIRST).next().unwrap();
         let source = EventSource { change, with_previous: false, store: &store, values: &NoValues };
-        cache.event(source, pause_count, |_| Ok(())).unwrap()
+        cache.event(source, pause_count, |_, _| Ok(())).unwrap()
     }
 
     #[test]

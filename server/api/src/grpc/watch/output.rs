@@ -1,4 +1,8 @@
 //! Encodes the responses of a Watch stream as gRPC messages, and joins them into chunks.
+//!
+//! The first stream that needs an event reserves memory to encode it. The others send the same
+//! buffer, which counts once for all of them. A stream of the gateway writes a text of its own, and
+//! so reserves memory for each event.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -6,7 +10,7 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use quorate_auth::{Caller, Identities};
-use quorate_net::memory::{self, ALLOWANCE_BYTES, CallMemory, Purpose, Reservation, Room};
+use quorate_net::memory::{self, ALLOWANCE_BYTES, CallMemory, Client, Purpose, Reservation, Room};
 use quorate_node::IdentifyError;
 use quorate_node::metrics::{Call, Metrics};
 use quorate_proto::etcdserverpb::{ResponseHeader, WatchResponse};
@@ -44,7 +48,7 @@ pub(super) struct Encoder<'a> {
 /// Messages that are ready to send.
 pub(super) struct Outgoing {
     /// Sent before `buffer`.
-    chunks: VecDeque<Bytes>,
+    chunks: VecDeque<Chunk>,
     buffer: BytesMut,
     bytes: usize,
     /// What was added since the last [`Self::count`].
@@ -54,8 +58,25 @@ pub(super) struct Outgoing {
     /// The memory of the events, from their encoding until they are taken.
     pub(super) room: Room,
     watchers: Reservation,
+    client: Client,
     /// Whether the gateway converts the messages to JSON.
     is_converted: bool,
+}
+
+/// Bytes that are sent as one piece.
+pub(super) struct Chunk {
+    pub(super) bytes: Bytes,
+    pub(super) sharing: Sharing,
+}
+
+/// Whether a chunk counts for this stream alone.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(super) enum Sharing {
+    Never,
+    /// A long event in [`Outgoing::room`], which other streams may send, too.
+    OnceTaken,
+    /// An event that was shared when it was found in the cache, and so takes no room.
+    Already,
 }
 
 /// Output for the metrics.
@@ -123,11 +144,19 @@ impl Output for Encoder<'_> {
 
     fn encode(&mut self, source: EventSource<'_>, batch_bytes: u64) -> Result<Event, ValueError> {
         let mut memory_bytes = 0;
-        let bytes = self.cache.event(source, self.hubs.pause_count(), |len| {
+        let mut shared = None;
+        let bytes = self.cache.event(source, self.hubs.pause_count(), |len, cached| {
             memory_bytes = self.out.memory_bytes(len);
+            if len >= SHARED_BYTES
+                && let Some(event) = cached
+                && let Some(event) = self.out.try_share(event, batch_bytes + memory_bytes)
+            {
+                shared = Some(event);
+                memory_bytes = EVENT_BYTES;
+            }
             self.out.room.cover(batch_bytes + memory_bytes).map_err(ValueError::NoMemory)
         })?;
-        Ok(Event { bytes, memory_bytes })
+        Ok(Event { bytes: shared.unwrap_or(bytes), memory_bytes })
     }
 
     fn response_bytes(&self, response: Response<'_>) -> usize {
@@ -158,6 +187,7 @@ impl Outgoing {
             failure: None,
             room: Room::new(memory.client()),
             watchers: memory.client().reservation(Purpose::Resident),
+            client: memory.client().clone(),
             is_converted: memory.is_converted(),
         }
     }
@@ -174,14 +204,40 @@ impl Outgoing {
         EVENT_BYTES + bytes + bytes / 8
     }
 
-    /// Gives back the memory of what was taken, which has `taken_bytes`. The stream keeps events of
+    /// Returns a cached event with a shared reservation. After `None`, it needs `room_bytes`.
+    #[cold]
+    fn try_share(&self, event: &Bytes, room_bytes: u64) -> Option<Bytes> {
+        // A stream that has waited for the room must not take the memory a second time.
+        if self.is_converted || room_bytes <= self.room.bytes() {
+            return None;
+        }
+        self.client.try_share(event).ok()
+    }
+
+    /// The chunk for an event that is not copied.
+    fn chunk(&self, event: &Event) -> Chunk {
+        let sharing = if event.memory_bytes == EVENT_BYTES {
+            Sharing::Already
+        } else if event.bytes.len() >= PIECE_BYTES && !self.is_converted {
+            Sharing::OnceTaken
+        } else {
+            Sharing::Never
+        };
+        Chunk { bytes: event.bytes.clone(), sharing }
+    }
+
+    /// Gives back the memory of the chunk that was `taken`. The stream keeps events of
     /// `event_bytes` for its next step.
     pub(super) fn release(
         &mut self,
         memory: &CallMemory<'_>,
-        taken_bytes: usize,
+        taken: Option<&Chunk>,
         event_bytes: u64,
     ) {
+        let taken_bytes = match taken {
+            Some(chunk) if chunk.sharing != Sharing::Already => chunk.bytes.len(),
+            _ => 0,
+        };
         let bytes = self.room.bytes();
         if self.is_empty() {
             if self.is_converted && taken_bytes > 0 {
@@ -206,26 +262,26 @@ impl Outgoing {
     }
 
     /// Takes the next bytes to send.
-    pub(super) fn take(&mut self) -> Option<Bytes> {
+    pub(super) fn take(&mut self) -> Option<Chunk> {
         if self.chunks.is_empty() {
             self.cut();
         }
         let mut chunk = self.chunks.pop_front()?;
-        let is_short = |chunk: &Bytes| chunk.len() < SHARED_BYTES;
+        let is_short = |chunk: &Chunk| chunk.bytes.len() < SHARED_BYTES;
         if is_short(&chunk) && self.chunks.front().is_some_and(is_short) {
             let mut piece = Vec::with_capacity(self.bytes.min(PIECE_BYTES + SHARED_BYTES));
-            piece.extend_from_slice(&chunk);
+            piece.extend_from_slice(&chunk.bytes);
             while piece.len() < PIECE_BYTES
                 && let Some(next) = self.chunks.pop_front_if(|next| is_short(next))
             {
-                piece.extend_from_slice(&next);
+                piece.extend_from_slice(&next.bytes);
             }
-            chunk = piece.into();
+            chunk.bytes = piece.into();
         }
         if self.chunks.is_empty() {
             self.chunks.shrink_to(KEPT_CHUNKS);
         }
-        self.bytes -= chunk.len();
+        self.bytes -= chunk.bytes.len();
         Some(chunk)
     }
 
@@ -263,15 +319,19 @@ impl Outgoing {
         // Each event is already an encoded field, and protobuf fields can simply be concatenated.
         if is_long {
             self.cut();
-            return self.chunks.extend(events.iter().map(|event| event.bytes.clone()));
+            self.chunks.reserve(events.len());
+            for event in events {
+                self.chunks.push_back(self.chunk(event));
+            }
+            return;
         }
-        for (position, Event { bytes, .. }) in events.iter().enumerate() {
-            if bytes.len() < SHARED_BYTES {
-                self.buffer.put_slice(bytes);
+        for (position, event) in events.iter().enumerate() {
+            if event.bytes.len() < SHARED_BYTES {
+                self.buffer.put_slice(&event.bytes);
             } else {
                 // Flush the buffer first, to keep the bytes in order.
                 self.cut();
-                self.chunks.push_back(bytes.clone());
+                self.chunks.push_back(self.chunk(event));
                 self.buffer.reserve(copied_len(&events[position + 1..]));
             }
         }
@@ -281,7 +341,7 @@ impl Outgoing {
     fn cut(&mut self) {
         let buffer = std::mem::take(&mut self.buffer);
         if !buffer.is_empty() {
-            self.chunks.push_back(buffer.freeze());
+            self.chunks.push_back(Chunk { bytes: buffer.freeze(), sharing: Sharing::Never });
         }
     }
 }
@@ -343,8 +403,8 @@ mod tests {
 
     /// Returns the responses sent, and the number of chunks.
     fn sent(out: &mut Outgoing) -> (Vec<WatchResponse>, usize) {
-        let chunks: Vec<Bytes> = std::iter::from_fn(|| out.take()).collect();
-        assert_eq!((out.bytes, out.take()), (0, None));
+        let chunks: Vec<Bytes> = std::iter::from_fn(|| Some(out.take()?.bytes)).collect();
+        assert!(out.bytes == 0 && out.take().is_none());
         assert!(chunks.iter().all(|chunk| !chunk.is_empty()));
         let mut rest = Bytes::from(chunks.concat());
         let mut responses = Vec::new();

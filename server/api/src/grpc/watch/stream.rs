@@ -24,7 +24,7 @@ use quorate_stream::{Create, Next, Request, WatchLimits, WatchStream};
 use tokio::time::{Instant, Interval, MissedTickBehavior, timeout};
 use tonic::Status;
 
-use super::output::{Encoder, Outgoing};
+use super::output::{Chunk, Encoder, Outgoing, Sharing};
 use crate::grpc::messages::Messages;
 use crate::grpc::{Api, limits, status, unary};
 
@@ -224,10 +224,12 @@ impl HttpBody for WatchBody {
         }
         let chunk = this.out.take();
         if this.out.room.bytes() > 0 {
-            let taken_bytes = chunk.as_ref().map_or(0, Bytes::len);
-            this.out.release(&this.memory, taken_bytes, this.stream.event_bytes());
+            this.out.release(&this.memory, chunk.as_ref(), this.stream.event_bytes());
         }
-        if let Some(chunk) = chunk {
+        if let Some(Chunk { bytes: chunk, sharing }) = chunk {
+            if sharing != Sharing::Never {
+                this.memory.note_shared_piece();
+            }
             if let Some(call) = &this.call {
                 this.out.count(call);
             }

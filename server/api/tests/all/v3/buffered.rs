@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use axum::http::Request;
 use bytes::Bytes;
+use h2::RecvStream;
 use h2::client::{Builder, ResponseFuture, SendRequest};
 use prost::Message;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
@@ -249,6 +250,68 @@ fn range_streams_that_are_no_longer_read_do_not_block_short_calls() {
         let bytes = buffered(&member).await;
         assert!(bytes < (4 << 20) + 3 * LARGE_BYTES, "{bytes} bytes");
         drop((bodies, sender));
+        member.stop().await;
+    });
+}
+
+/// Opens watch streams for a key, on a connection of their own that reads only 4 kB of each.
+async fn narrow_watchers(
+    member: &Member,
+    key: &str,
+    count: usize,
+) -> (Vec<RecvStream>, oneshot::Sender<u32>) {
+    let (mut sender, widen) = connect_narrow(member).await;
+    let mut streams = Vec::new();
+    for _ in 0..count {
+        let (response, mut requests) = grpc::start(&mut sender, "/etcdserverpb.Watch/Watch", "");
+        let creation = grpc::encode(&grpc::watch(grpc::watcher(key.to_owned())));
+        requests.send_data(creation, true).expect("open");
+        let mut events = response.await.expect("a response").into_body();
+        events.data().await.expect("created").expect("created");
+        streams.push(events);
+    }
+    (streams, widen)
+}
+
+/// Reads at least `bytes` from each stream.
+async fn read_from_each(streams: &mut [RecvStream], bytes: usize) {
+    for stream in streams {
+        let mut read_bytes = 0;
+        while read_bytes < bytes {
+            read_bytes += stream.data().await.expect("data").expect("no reset").len();
+        }
+    }
+}
+
+/// A copy of the longer event for each watcher would exceed the pool.
+#[test]
+fn an_event_counts_once_for_all_watchers_until_the_last_has_read_it() {
+    const STREAMS: usize = 40;
+    block_on(async {
+        let member = Member::start_with(|config| config.member.memory_limit_bytes = Some(32 << 20));
+        let member = member.await;
+        let mut kv = KvClient::new(member.channel().await);
+        for value_bytes in [60_000, 300_000] {
+            let key = format!("key{value_bytes}");
+            let mut connections = Vec::new();
+            for _ in 0..2 {
+                connections.push(narrow_watchers(&member, &key, STREAMS).await);
+            }
+            put(&mut kv, &key, value_bytes).await;
+            for (streams, _) in &mut connections {
+                read_from_each(streams, 1_000).await;
+            }
+            for (mut streams, widen) in connections {
+                // The first watcher of a short event counts it twice more, for its connection.
+                let bytes = buffered(&member).await;
+                assert!((value_bytes..4 * value_bytes).contains(&bytes), "{bytes} bytes");
+                widen.send(2 << 20).expect("it is connected");
+                read_from_each(&mut streams, value_bytes - 4_096).await;
+            }
+            while buffered(&member).await > 0 {
+                tokio::task::yield_now().await;
+            }
+        }
         member.stop().await;
     });
 }
