@@ -11,13 +11,13 @@ use crate::recipes::txn::{Compare, Op, Txn, TxnResponse};
 /// A contender and its progress.
 #[derive(Debug)]
 pub struct Contender {
-    prefix: Bytes,
+    pub(super) prefix: Bytes,
     key: Bytes,
     lease: i64,
     /// The value that the winner of an election proclaims; `None` for a lock.
     proposal: Option<Bytes>,
     /// Create revision of its key; 0 until the first response.
-    created: i64,
+    pub(super) created: i64,
 }
 
 /// What the caller must do next.
@@ -78,13 +78,20 @@ impl Contender {
 
     /// The first request: joins the queue, or finds this lease's position in it.
     pub fn enter(&self) -> Txn {
+        let mut txn = self.join();
+        txn.then.push(Op::Oldest(self.prefix.clone()));
+        txn.otherwise.push(Op::Oldest(self.prefix.clone()));
+        txn
+    }
+
+    /// Like [`Self::enter`], but does not search the queue for its holder. That takes a further
+    /// request, and so suits a caller that has the store at hand.
+    pub fn join(&self) -> Txn {
         let proposal = self.proposal.clone().unwrap_or_default();
-        let put = Op::put(&self.key, proposal, self.lease);
-        let oldest = Op::Oldest(self.prefix.clone());
         Txn {
             when: vec![Compare::Created(self.key.clone(), 0)],
-            then: vec![put, oldest.clone()],
-            otherwise: vec![Op::Get(self.key.clone()), oldest],
+            then: vec![Op::put(&self.key, proposal, self.lease)],
+            otherwise: vec![Op::Get(self.key.clone())],
         }
     }
 
@@ -112,8 +119,10 @@ impl Contender {
     }
 
     fn entered(&mut self, response: &TxnResponse) -> Next {
-        let [existing, Some(oldest)] = &response.rows[..] else {
-            return Next::Lost;
+        let (existing, is_oldest) = match &response.rows[..] {
+            [existing, Some(oldest)] => (existing, oldest.key == self.key),
+            [existing] => (existing, false),
+            _ => return Next::Lost,
         };
         self.created = match existing {
             None => response.revision,
@@ -129,7 +138,7 @@ impl Contender {
             txn.then.insert(0, put);
             return Next::Send(txn);
         }
-        if oldest.key == self.key { Next::Acquired(self.grant()) } else { Next::Send(self.check()) }
+        if is_oldest { Next::Acquired(self.grant()) } else { Next::Send(self.check()) }
     }
 
     /// Whether a response has shown its key in the queue.

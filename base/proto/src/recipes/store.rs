@@ -1,12 +1,21 @@
-//! Converts the requests and responses of recipes to and from the store's types.
+//! Converts the requests and responses of recipes to and from the store's types, and finds a
+//! contender's predecessor in a store.
 
 use crate::convert;
 use bytes::Bytes;
 use quorate_store::command::{self, RequestLimits};
-use quorate_store::{KeyRange, Refusal, Reply, TxnReply};
+use quorate_store::{KeyKind, KeyRange, Refusal, Reply, Revision, Store, TxnReply};
 
+use crate::recipes::contender::{Contender, Next};
 use crate::recipes::prefix_end;
 use crate::recipes::txn::{Row, Txn, TxnResponse};
+
+/// A queue of up to this many keys is faster to search than the history.
+const SHORT_QUEUE_KEYS: usize = 32;
+/// How many revisions before a contender's own are searched for its predecessor, in each attempt.
+const SEARCHED_REVISIONS: [u64; 3] = [16, 256, 4_096];
+/// The most changes that one attempt visits.
+const MAX_SEARCHED_CHANGES: usize = 8_192;
 
 impl Txn {
     /// Converts the request to a command.
@@ -15,6 +24,41 @@ impl Txn {
     /// [`Refusal::EmptyKey`].
     pub fn command(&self) -> Result<command::Txn, Refusal> {
         convert::txn(self.into(), RequestLimits { max_txn_ops: usize::MAX })
+    }
+}
+
+impl Contender {
+    /// Finds the key to wait for in the history before the contender's own key. In a long queue,
+    /// this saves [`Self::check`], which visits every key. After `None`, send that.
+    ///
+    /// The result is always [`Next::Wait`] for an older key, so only a check grants the lock
+    /// (RECIPE-1).
+    pub fn find_predecessor(&self, store: &Store) -> Option<Next> {
+        let created = Revision::from_wire(self.created)?;
+        let is_queued = store.live_version(self.key()).is_some_and(|key| key.create() == created);
+        let mut queue = store.scan(&below(&self.prefix), store.revision());
+        if !is_queued || queue.nth(SHORT_QUEUE_KEYS).is_none() {
+            return None;
+        }
+        for revisions in SEARCHED_REVISIONS {
+            let from = Revision::new(created.get().saturating_sub(revisions)).max(store.oldest());
+            let changes = store.changes(from).take(MAX_SEARCHED_CHANGES);
+            let mut predecessor = None;
+            for change in changes.take_while(|change| change.revision < created) {
+                if change.kind == KeyKind::Key
+                    && change.key.starts_with(&self.prefix)
+                    && let Some(version) = store.live_version(change.key)
+                    && version.create() == change.revision
+                {
+                    predecessor = Some(change.key);
+                }
+            }
+            if let Some(key) = predecessor {
+                let from = store.revision().next().to_wire();
+                return Some(Next::Wait { key: Bytes::copy_from_slice(key), from });
+            }
+        }
+        None
     }
 }
 

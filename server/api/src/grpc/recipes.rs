@@ -1,39 +1,34 @@
 //! The Lock and Election services: run the recipes of `quorate_proto::recipes` on this member.
 //!
 //! A call does nothing that its client could not do with KV calls, and each step is checked against
-//! the client's current rights. Each waiting call has its own task, so that it leaves the queue
-//! when its client disconnects, whatever was in flight. A call that waits outlasts its token. If
-//! its user loses the rights, it fails, and this member removes what the call has created.
+//! the client's current rights. `waiter` has the calls that wait in a queue.
 //!
 //! Source: docs/spec/v3-api.md §2.9.
 
-use std::future::{pending, poll_fn};
+mod waiter;
+
+use std::future::poll_fn;
 use std::ops::ControlFlow;
 use std::task::Poll;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream;
 use quorate_net::memory::{ALLOWANCE_BYTES, CallMemory, Client, Purpose, Reservation};
-use quorate_net::spawn_for_client;
 use quorate_proto::convert;
-use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, ResponseHeader};
+use quorate_proto::etcdserverpb::{LeaseGrantRequest, ResponseHeader};
 use quorate_proto::method::{ElectionMethod, LockMethod};
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::recipes::{
-    Contender, LeaderStatus, LockGrant, Next, Op, Row, Txn, TxnResponse, below, leader,
+    Contender, LeaderStatus, LockGrant, Op, Row, Txn, TxnResponse, below, leader,
 };
 use quorate_proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
     ProclaimResponse, ResignRequest, ResignResponse,
 };
 use quorate_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
-use quorate_store::auth::Rights;
 use quorate_store::command::Range;
-use quorate_store::{KeyKind, KeyRange, ReadError, Refusal, Revision, Store};
-use tokio::sync::oneshot;
+use quorate_store::{KeyKind, KeyRange, ReadError, Refusal, Revision};
 use tokio::task::coop::consume_budget;
-use tokio::time::sleep;
 use tonic::Status;
 
 use super::messages::{self, Responses};
@@ -41,7 +36,6 @@ use super::status::without_code;
 use super::unary::{decode, framed};
 use super::{Api, status};
 use quorate_auth::Caller;
-use quorate_node::Unavailable;
 use quorate_stream::Inbox;
 
 /// TTL in seconds of a lease created for a call that has none. It is not renewed after the call has
@@ -49,18 +43,12 @@ use quorate_stream::Inbox;
 const LEASE_S: i64 = 60;
 /// How many copies of a key a call keeps while it watches that, at most.
 const WATCHED_COPIES: u64 = 4;
-const RENEW_INTERVAL: Duration = Duration::from_secs(20);
-/// How often the rights of a waiting call are checked.
-const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What the caller holds, with the response's header; `None` if it lost its position in the queue.
-type Outcome = Result<Option<(ResponseHeader, LockGrant)>, Status>;
-
-/// What a contender does after a txn.
-struct Step {
-    header: ResponseHeader,
-    next: Next,
-    _reservation: Reservation,
+/// The state from which a step that only reads is answered.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Consistency {
+    Linearizable,
+    Serializable,
 }
 
 /// The leader that an observer has last been sent.
@@ -93,7 +81,7 @@ impl RecipeApi {
             LockMethod::Lock => {
                 let LockRequest { name, lease } = decode(message)?;
                 let contender = |lease| Contender::lock(&name, lease);
-                let (_, grant) = self.acquire(memory, caller, lease, contender).await?;
+                let (_, grant) = self.acquire(memory, caller, &name, lease, contender).await?;
                 let (header, grant) =
                     grant.ok_or_else(|| Status::unknown("mutex: session is expired"))?;
                 framed(&LockResponse {
@@ -123,7 +111,7 @@ impl RecipeApi {
             ElectionMethod::Campaign => {
                 let CampaignRequest { name, lease, value } = decode(message)?;
                 let contender = |lease| Contender::campaign(&name, lease, value);
-                let (lease, grant) = self.acquire(memory, caller, lease, contender).await?;
+                let (lease, grant) = self.acquire(memory, caller, &name, lease, contender).await?;
                 let (header, grant) = grant.ok_or_else(not_leader)?;
                 let leader = LeaderKey { name, key: grant.key, rev: grant.revision, lease };
                 framed(&CampaignResponse { header: Some(header), leader: Some(leader) })
@@ -131,7 +119,7 @@ impl RecipeApi {
             ElectionMethod::Proclaim => {
                 let ProclaimRequest { leader, value } = decode(message)?;
                 let (grant, lease) = claimed_leadership(leader)?;
-                let lease = self.lease_or_new(memory, caller, lease).await?;
+                let lease = Box::pin(self.lease_or_new(memory, caller, lease)).await?;
                 let (header, response) =
                     self.run_step(memory, caller, &grant.proclaim(value, lease)).await?;
                 if !response.succeeded {
@@ -194,6 +182,18 @@ impl RecipeApi {
         caller: &Caller,
         txn: &Txn,
     ) -> Result<(ResponseHeader, TxnResponse), Status> {
+        // Boxed, or each call that waits would have room for it.
+        Box::pin(self.run_step_with(memory, caller, txn, Consistency::Linearizable)).await
+    }
+
+    async fn run_step_with(
+        &self,
+        memory: &CallMemory<'_>,
+        caller: &Caller,
+        txn: &Txn,
+        consistency: Consistency,
+    ) -> Result<(ResponseHeader, TxnResponse), Status> {
+        let is_serializable = consistency == Consistency::Serializable;
         // The step has no encoded request, so the size limit applies to the data that it writes.
         let written = txn.then.iter().map(|op| match op {
             Op::Put { key, value, .. } => key.len() + value.len(),
@@ -202,7 +202,7 @@ impl RecipeApi {
         let done = async {
             let requester = self.api.requester(caller).await?;
             let command = txn.command().map_err(status::refused)?;
-            self.api.transact(memory, &requester, written.sum(), false, command).await
+            self.api.transact(memory, &requester, written.sum(), is_serializable, command).await
         };
         let (header, reply) = done.await.map_err(without_code)?;
         Ok((header, TxnResponse::new(header.revision, reply)))
@@ -221,158 +221,6 @@ impl RecipeApi {
         let granted =
             self.api.grant(memory, &requester, LeaseGrantRequest { ttl: LEASE_S, id: 0 }).await;
         Ok(granted.map_err(without_code)?.id)
-    }
-
-    /// Waits until a contender holds the lock or the leadership. Returns its lease, which is new if
-    /// `lease` is zero. Only this call knows and renews a new lease.
-    async fn acquire(
-        &self,
-        memory: &CallMemory<'_>,
-        caller: &Caller,
-        lease: i64,
-        contender: impl FnOnce(i64) -> Contender,
-    ) -> Result<(i64, Option<(ResponseHeader, LockGrant)>), Status> {
-        memory.make_resident().map_err(status::no_memory)?;
-        let is_new = lease == 0;
-        let caller = self.identified(caller).await?;
-        let lease = self.lease_or_new(memory, &caller, lease).await?;
-        let new_lease = is_new.then_some(lease);
-        let mut contender = contender(lease);
-        let (mut sender, receiver) = oneshot::channel();
-        let recipes = self.clone();
-        let reservations = memory.keep();
-        let client = memory.client().clone();
-        // A disconnect drops this future. The task survives that, and can remove the key.
-        spawn_for_client(async move {
-            let renewing = async {
-                let Some(lease) = new_lease else { pending::<!>().await };
-                loop {
-                    sleep(RENEW_INTERVAL).await;
-                    // If this fails, the next renewal may succeed.
-                    let _ = recipes.api.node.leases().renew(&[lease]).await;
-                }
-            };
-            let outcome = tokio::select! {
-                outcome = recipes.contend(&client, &caller, &mut contender, &mut sender) => outcome,
-                never = renewing => match never {},
-            };
-            let is_granted = matches!(outcome, Ok(Some(_)));
-            let is_delivered = sender.send(outcome).is_ok();
-            // If the client never learns of a lock on a new lease, nobody could release it. On the
-            // client's lease, the lock stays held until that lease ends.
-            let is_abandoned = !is_granted || is_new && !is_delivered;
-            if is_abandoned {
-                recipes.clean_up(&CallMemory::new(&client), caller, &contender, new_lease).await;
-            }
-            drop((contender, reservations));
-        });
-        let stopped = |_| Err(without_code(status::unavailable(Unavailable::Stopped)));
-        Ok((lease, receiver.await.unwrap_or_else(stopped)?))
-    }
-
-    /// Removes the key of a call that has failed, or its `new_lease` with that key.
-    async fn clean_up(
-        &self,
-        memory: &CallMemory<'_>,
-        mut caller: Caller,
-        contender: &Contender,
-        new_lease: Option<i64>,
-    ) {
-        // The user had the rights when the key was created, and the key would block the queue.
-        if contender.has_entered() && self.permit_contender(&caller, contender).await.is_err() {
-            caller = Caller::member();
-        }
-        if let Some(id) = new_lease {
-            // Only this call knows the lease. If revoking it fails, it expires.
-            if let Ok(requester) = self.api.requester(&caller).await {
-                let _ = self.api.revoke(memory, &requester, LeaseRevokeRequest { id }).await;
-            }
-        } else if let Some(txn) = contender.withdraw() {
-            // If leaving the queue fails, the key is deleted when its lease expires.
-            let _ = self.run_step(memory, &caller, &txn).await;
-        }
-    }
-
-    /// Refuses a caller that may not enter the contender's queue now.
-    async fn permit_contender(&self, caller: &Caller, contender: &Contender) -> Result<(), Status> {
-        let requester = self.api.requester(caller).await?;
-        let enter = contender.enter().command().map_err(status::refused)?;
-        let may = |store: &Store, _: &Rights| store.permit_read_txn(&requester, &enter).is_ok();
-        self.api.permit(&requester, may).await
-    }
-
-    /// Contends until the outcome is known, or the client has disconnected.
-    async fn contend(
-        &self,
-        client: &Client,
-        caller: &Caller,
-        contender: &mut Contender,
-        sender: &mut oneshot::Sender<Outcome>,
-    ) -> Outcome {
-        // Not cancelled: otherwise it would be unknown whether there is a key to delete.
-        let enter = contender.enter();
-        let mut step = self.advance(client, caller, contender, &enter).await?;
-        let decided = async {
-            loop {
-                let Step { header, next, _reservation } = step;
-                let txn = match next {
-                    Next::Send(txn) => txn,
-                    Next::Wait { key, from } => {
-                        // Its own key may be deleted first: with the lease, or by a client.
-                        let before = point(&key);
-                        let contender_key = point(contender.key());
-                        tokio::select! {
-                            _ = self.changed(&before, from) => {}
-                            _ = self.changed(&contender_key, from) => {}
-                            status = self.rights_lost(caller, contender) => return Err(status),
-                        };
-                        // A change is only a hint: an earlier waiter may have left without the lock
-                        // being free.
-                        contender.check()
-                    }
-                    Next::Acquired(grant) => return Ok(Some((header, grant))),
-                    Next::Lost => return Ok(None),
-                };
-                step = self.advance(client, caller, contender, &txn).await?;
-            }
-        };
-        tokio::select! {
-            // Handle a response first: without it, the contender cannot leave the queue.
-            biased;
-            outcome = decided => outcome,
-            () = sender.closed() => Ok(None),
-            // On a stalled member, the key would win the lock without its client learning that.
-            status = self.api.interrupt(false, true) => Err(without_code(status)),
-        }
-    }
-
-    /// Executes a contender's txn. Its response may have another contender's value, which this one
-    /// must not keep while it waits.
-    async fn advance(
-        &self,
-        client: &Client,
-        caller: &Caller,
-        contender: &mut Contender,
-        txn: &Txn,
-    ) -> Result<Step, Status> {
-        let memory = CallMemory::new(client);
-        let (header, response) = self.run_step(&memory, caller, txn).await?;
-        let next = contender.next(&response);
-        let watched = if let Next::Wait { key, .. } = &next { &key[..] } else { &[] };
-        Ok(Step { header, _reservation: reserve_for_watching(client, watched)?, next })
-    }
-
-    /// Waits until the caller may no longer contend. The call must not wait for its turn to find
-    /// that out: by then its key holds the lock, and [`Contender::withdraw`] leaves it there.
-    async fn rights_lost(&self, caller: &Caller, contender: &Contender) -> Status {
-        loop {
-            sleep(RECHECK_INTERVAL).await;
-            if self.api.node.logins().identities().is_enabled()
-                && let Err(status) = self.permit_contender(caller, contender).await
-            {
-                return without_code(status);
-            }
-        }
     }
 
     /// Returns the next response for an observer: a new value of the leader in `seen`, or the

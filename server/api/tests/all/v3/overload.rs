@@ -10,7 +10,7 @@ use quorate_store::{KeyRange, Operation, Requester};
 
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::{TxnResponse, WatchCreateRequest, request_op};
-use quorate_proto::v3lockpb::{LockRequest, lock_client::LockClient};
+use quorate_proto::v3lockpb::{LockRequest, UnlockRequest, lock_client::LockClient};
 use quorate_testkit::{grpc, wait_until};
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
@@ -203,6 +203,65 @@ fn waiting_locks_leave_memory_for_the_work_of_others() {
             attempts.next().expect("there is memory for a put");
         }
         drop(waiting);
+        member.stop().await;
+    });
+}
+
+/// WAITER-1
+#[test]
+fn waiters_beyond_the_pool_are_refused_and_the_others_get_the_lock_in_order() {
+    block_on(async {
+        const BATCH: usize = 10;
+        let member = Member::start_with(|config| {
+            config.member.memory_limit_bytes = Some(24 << 20);
+            config.member.max_request_bytes = 256 << 10;
+            // So that no write times out on a slow machine.
+            config.member.election_timeout = Duration::from_secs(50);
+        });
+        let member = member.await;
+        let channel = member.channel().await;
+        let mut locks = LockClient::new(channel.clone());
+        let request = LockRequest { name: "l".into(), lease: 0 };
+        let mut holder = locks.lock(request.clone()).await.expect("it is free").into_inner().key;
+        let mut kv = KvClient::new(member.channel().await);
+        let mut calls = JoinSet::new();
+        let mut queue = Vec::new();
+        let mut reads = 0;
+        let mut refusals = 0;
+        while refusals < 2 * BATCH {
+            assert!(calls.len() < 400, "the pool has no room for so many");
+            for _ in 0..BATCH {
+                let mut locks = locks.clone();
+                let request = request.clone();
+                calls.spawn(async move { locks.lock(request).await });
+            }
+            while queue.len() != 1 + calls.len() {
+                let keys = kv.range(grpc::range_between("l/", "l0")).await;
+                queue = keys.expect("a range").into_inner().kvs;
+                reads += 1;
+                while let Some(call) = calls.try_join_next() {
+                    let status = call.expect("no panic").expect_err("the lock is held");
+                    assert_eq!(status.code(), Code::ResourceExhausted, "{status}");
+                    assert!(status.message().contains("waits for a lock"), "{status}");
+                    refusals += 1;
+                }
+            }
+        }
+        assert!(calls.len() >= 100, "only {} calls wait", calls.len());
+        let leases = member.node.reader().view(|store| store.leases().len()).await;
+        assert_eq!(leases, queue.len(), "a refused call creates no lease");
+        // Only the first waiters have read the whole queue.
+        let scans = member.node.metrics().ranges.get() - reads;
+        assert!(scans < 50, "{scans} scans");
+
+        queue.sort_by_key(|waiter| waiter.create_revision);
+        for waiter in &queue[1..60] {
+            locks.unlock(UnlockRequest { key: holder }).await.expect("there is memory to unlock");
+            let call = calls.join_next().await.expect("a call").expect("no panic");
+            holder = call.expect("the lock").into_inner().key;
+            assert_eq!(holder, waiter.key);
+        }
+        drop(calls);
         member.stop().await;
     });
 }
