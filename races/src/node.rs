@@ -144,8 +144,10 @@ pub(crate) struct Limits {
     pub(crate) max_requests: usize,
 }
 
-impl Limits {
-    pub(crate) fn admits(&self, _: &Operation) -> bool {
+pub(crate) struct Admission;
+
+impl Admission {
+    pub(crate) fn may_join(&self, _: &Limits, _: &Operation) -> bool {
         true
     }
 }

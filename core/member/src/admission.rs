@@ -36,8 +36,10 @@
 //! ADMISSION-7: a write is refused for a full queue only after its timeout, or if the writes that
 //!     wait have used up their memory. They are admitted in the order of their arrival.
 //! ADMISSION-8: a full quota ends no lock of v2.
-//! ADMISSION-9: users and roles do not outgrow the memory of a voter, not even in a burst. A change
-//!     that adds no memory to them is never refused for space.
+//! ADMISSION-9: a member adds at most its share of the free memory that it sees to users and roles,
+//!     with all its writes in flight. So a burst does not outgrow the memory of a voter, except by
+//!     the shares of members that have not applied it yet. A change that adds no memory is never
+//!     refused for space.
 //!
 //! [`Maintenance`]: crate::Maintenance
 
@@ -64,7 +66,7 @@ const IN_FLIGHT_PART_OF_QUOTA: usize = 32;
 const MIN_IN_FLIGHT_BYTES: usize = 16 << 10;
 /// The longest write that can have raised an alarm for the quota.
 const MAX_WRITE_BYTES: u64 = 32 << 20;
-/// Users and roles may take this part of the memory for keys even if the keys have filled it, so
+/// Users and roles may take this part of the memory for keys once the keys have filled it, so
 /// that an operator can still add a user or grant a permission.
 const AUTH_PART_OF_MEMORY: u64 = 64;
 /// The memory of a waiting request without its command, in bytes.
@@ -169,6 +171,8 @@ pub struct Admission {
     alarm_deadline: Option<Duration>,
     /// The memory that it holds while it is in line, in bytes.
     bytes_in_line: Option<u64>,
+    /// If it may add to users and roles: the memory that it leaves for the writes in flight.
+    spare_auth_bytes: Option<u64>,
 }
 
 impl Admission {
@@ -193,18 +197,17 @@ impl Admission {
             return step;
         }
         let queue = host.queue();
-        let mut is_admitted = queue.admits(write.operation);
-        let auth_bytes = write.operation.auth_growth_bytes(state.store().auth());
-        if auth_bytes > 0 {
-            let Some(spare_bytes) = free_auth_bytes(state, host).checked_sub(auth_bytes) else {
+        self.spare_auth_bytes = None;
+        if let Some(auth_bytes) = write.operation.auth_growth_bytes(state.store().auth()) {
+            // Each member may admit a change at this moment (ADMISSION-9).
+            let share_bytes = free_auth_bytes(state, host) / (1 + queue.peers as u64);
+            let Some(spare_bytes) = share_bytes.checked_sub(auth_bytes) else {
                 let refusal = Step::Refuse(Rejection::Store(Refusal::AuthMemoryFull));
                 return self.catch_up(write).unwrap_or(refusal);
             };
-            // The state does not count the writes in flight yet. If they could take that memory,
-            // this one waits for them (ADMISSION-9).
-            is_admitted &= queue.max_growth_bytes() <= spare_bytes;
+            self.spare_auth_bytes = Some(spare_bytes);
         }
-        if is_admitted {
+        if self.may_join(&queue, write.operation) {
             return Step::Admit;
         }
         // The queue is full, so the write waits, and its memory counts meanwhile (ADMISSION-7).
@@ -222,6 +225,15 @@ impl Admission {
         };
         self.bytes_in_line = Some(bytes);
         Step::Wait(Event::Queue(bytes), timeout)
+    }
+
+    /// Whether the write may join these writes in flight. After [`Step::Admit`], a host with
+    /// several threads asks again under the lock of its queue.
+    #[inline]
+    pub fn may_join(&self, queue: &Queue, operation: &Operation) -> bool {
+        // The state does not count the writes in flight yet (ADMISSION-9).
+        queue.admits(operation)
+            && self.spare_auth_bytes.is_none_or(|bytes| queue.max_growth_bytes() <= bytes)
     }
 
     /// `None` if the write has already seen all that was acknowledged before it arrived.
@@ -366,16 +378,19 @@ impl Admission {
 /// The memory by which users and roles may still grow, in bytes (ADMISSION-9).
 #[cold]
 fn free_auth_bytes(state: &ReplicatedState, host: &impl Host) -> u64 {
-    let Some(max_bytes) = host.voter_state_bytes().map(MemoryUse::keys_share) else {
+    let Some(state_bytes) = host.voter_state_bytes() else {
         return u64::MAX;
     };
     let store = state.store();
-    let reserved_bytes = max_bytes / AUTH_PART_OF_MEMORY;
-    let free_reserved_bytes = reserved_bytes.saturating_sub(store.auth().memory_bytes());
-    if host.is_memory_full() && limits_cluster(state, host.member_id()) {
-        return free_reserved_bytes;
+    let free_bytes = host.limits().memory_room(store, state_bytes).free_bytes;
+    let is_full = host.is_memory_full() && limits_cluster(state, host.member_id());
+    let is_other_voter_full = free_bytes == 0 && store.is_raised(AlarmKind::NoSpace);
+    // Any earlier, the reserve would raise the alarm, and stop all puts.
+    if !is_full && !is_other_voter_full {
+        return free_bytes;
     }
-    max_bytes.saturating_sub(store.live_memory_bytes()).max(free_reserved_bytes)
+    let reserved_bytes = MemoryUse::keys_share(state_bytes) / AUTH_PART_OF_MEMORY;
+    reserved_bytes.saturating_sub(store.auth().memory_bytes())
 }
 
 /// Whether a write renews a v2 TTL, and only the quota has no space for it (ADMISSION-8).
@@ -501,9 +516,9 @@ impl Queue {
         self.limits.max_cluster_bytes / (1 + self.peers)
     }
 
-    /// The most memory that the writes in flight add to the state if each member has as many.
+    /// The most memory that the writes in flight add to the state, in bytes.
     fn max_growth_bytes(&self) -> u64 {
-        MAX_GROWTH_FACTOR * (self.bytes * (1 + self.peers)) as u64
+        MAX_GROWTH_FACTOR * self.bytes as u64
     }
 
     /// Whether one more write may be in flight.

@@ -41,7 +41,7 @@ pub use crate::refusal::AuthRefusal as Refusal;
 pub use change::Change;
 pub use permission::Access;
 pub use reply::{HashedLogin, Login, Reply, RoleList};
-pub use restriction::Restricted;
+pub use restriction::{Baseline, Restricted};
 pub use rights::{OwnedRights, Rights};
 pub use role::Role;
 pub use size::MAX_GROWTH_FACTOR;
@@ -193,6 +193,11 @@ impl Auth {
     /// The user's roles that exist; the role root always does.
     pub fn present_roles<'a>(&'a self, user: &'a User) -> impl Iterator<Item = &'a str> {
         user.roles.iter().filter(|role| *role == ROOT || self.roles.contains_key(role))
+    }
+
+    /// Whether any user has `role`.
+    pub fn is_granted(&self, role: &str) -> bool {
+        self.grants.users_of(role).next().is_some()
     }
 
     /// Whether a login of this auth revision is still valid.

@@ -161,6 +161,11 @@ impl Hub {
         }
     }
 
+    /// Makes all streams check their permissions before their next event. Does not wake them.
+    pub(crate) fn restrict_all(&self) {
+        self.index().for_each(|entry| entry.inbox.state().is_restricted = true);
+    }
+
     /// The number of watchers.
     pub fn watchers(&self) -> usize {
         self.index().watchers
@@ -300,6 +305,11 @@ impl Inbox {
             state.waker = Some(waker.clone());
         }
         std::mem::take(&mut state.is_restricted)
+    }
+
+    /// The result of [`Self::take`], without the notifications.
+    pub(crate) fn take_restriction(&self) -> bool {
+        std::mem::take(&mut self.state().is_restricted)
     }
 
     /// Whether there are no notifications.

@@ -2,15 +2,15 @@
 //!
 //! HUBS-1: unless the hubs are paused, a task that reads the store at revision R has been notified
 //!     of all changes up to R. So every method that takes the store is called under its write lock.
-//! HUBS-2: a change of a user wakes the watchers of that user, and the loss of a permission those
-//!     of the role's users. Neither wakes any others.
+//! HUBS-2: a change of users and roles wakes only the watchers whose user has lost its login, a
+//!     role, or a permission to read. Only their streams check their permissions again.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use quorate_planted::planted;
-use quorate_store::auth::Restricted;
-use quorate_store::{Auth, Revision, Store};
+use quorate_store::auth::{Baseline, Restricted};
+use quorate_store::{Revision, Store};
 
 use crate::hub::Hub;
 use crate::tree_hub::TreeHub;
@@ -31,7 +31,7 @@ pub struct Hubs {
 #[derive(Clone, Debug)]
 pub struct Mark {
     next: Revision,
-    auth: Auth,
+    auth: Baseline,
     /// The next revision has too many changes to visit under one lock.
     is_large: bool,
 }
@@ -41,7 +41,7 @@ impl Mark {
     pub fn of(store: &Store) -> Self {
         Self {
             next: store.revision().next(),
-            auth: store.auth().clone(),
+            auth: store.auth().baseline(),
             is_large: store.is_paused(),
         }
     }
@@ -78,17 +78,16 @@ impl Hubs {
         if planted!(IgnoresRightsChange) {
             return;
         }
-        if before.auth.rights_version() != store.auth().rights_version() {
-            self.publish_restrictions(store, &before.auth);
-        }
+        self.publish_restrictions(store, &before.auth);
     }
 
     /// Watches that lost their permission end now, not at their next event (HUBS-2).
-    fn publish_restrictions(&self, store: &Store, before: &Auth) {
+    fn publish_restrictions(&self, store: &Store, before: &Baseline) {
         let next = store.revision().next();
         match store.auth().restricted_since(before) {
-            Restricted::All => self.publish_all(next),
-            Restricted::Some { users, includes_guests } => {
+            None => {}
+            Some(Restricted::All) => self.restrict_all(next),
+            Some(Restricted::Some { users, includes_guests }) => {
                 self.keys.publish_restriction(&users);
                 self.tree.publish_restriction(&users, includes_guests, next);
             }
@@ -102,7 +101,7 @@ impl Hubs {
             return;
         }
         if !self.is_paused() {
-            self.publish_all(before.next);
+            self.restrict_all(before.next);
         }
     }
 
@@ -126,7 +125,7 @@ impl Hubs {
         let unpublished = self.unpublished.load(Ordering::Acquire);
         if unpublished > 0 {
             // HUBS-1: streams may continue only after they were notified.
-            self.publish_all(Revision::new(unpublished));
+            self.restrict_all(Revision::new(unpublished));
             self.unpublished.store(0, Ordering::Release);
         }
     }
@@ -141,6 +140,12 @@ impl Hubs {
 
     fn is_paused(&self) -> bool {
         self.unpublished.load(Ordering::Acquire) > 0
+    }
+
+    /// Wakes all watchers after any client may have lost its permissions.
+    fn restrict_all(&self, from: Revision) {
+        self.keys.restrict_all();
+        self.publish_all(from);
     }
 
     fn publish_all(&self, from: Revision) {

@@ -9,7 +9,7 @@
 //! step handles one request and reads some history, so neither starves the other.
 //!
 //! WATCH-1: an event is sent only if the client may read its key at that moment. Permissions are
-//!     checked again after every change to users or roles.
+//!     checked again whenever the hub reports that the client may have lost one.
 //! WATCH-2: progress is reported at a revision only after all events up to it were sent.
 //! WATCH-3: a stream that waits and has not been woken has nothing to send.
 //! WATCH-4: no other response comes between the fragments of one. etcd's Go client would drop them.
@@ -58,7 +58,7 @@ pub struct WatchStream {
     user: Option<UserRegistration>,
     /// That user may have lost a permission since the last check (HUBS-2).
     is_restricted: bool,
-    /// The version of users and roles for which all watchers were checked (WATCH-1).
+    /// The version of users and roles under which all watchers are permitted (WATCH-1).
     checked_rights: (bool, u64),
     /// Number of progress requests without a response.
     progress_requests: usize,
@@ -92,7 +92,7 @@ impl WatchStream {
             requester: Requester::Anonymous,
             user: None,
             is_restricted: false,
-            // No store has this version, so permissions are checked before the first event.
+            // No store has this version, so the first step asks the hub.
             checked_rights: (false, 0),
             progress_requests: 0,
             needs_read_index: false,
@@ -369,9 +369,8 @@ impl WatchStream {
         // repeated.
         let mut has_served = false;
         while reading.budget > 0 && !self.is_full(reading.output) {
-            // WATCH-1: the check before an event does not rely on the hub.
-            let is_outdated = self.checked_rights != store.auth().rights_version();
-            if self.is_restricted || (is_outdated && !self.queue.ids.is_empty()) {
+            self.update_restriction(store);
+            if self.is_restricted {
                 self.check_rights(store, reading.output);
                 if self.is_full(reading.output) {
                     break;
@@ -402,6 +401,20 @@ impl WatchStream {
             has_served = true;
         }
         Ok(reading.budget)
+    }
+
+    /// Finds out whether the permissions must be checked before the next event (WATCH-1).
+    fn update_restriction(&mut self, store: &Store) {
+        let version = store.auth().rights_version();
+        if self.checked_rights == version {
+            self.is_restricted = false;
+            return;
+        }
+        // The change may have come between the last poll and the lock of the store (HUBS-1).
+        self.is_restricted |= self.inbox.take_restriction();
+        if !self.is_restricted {
+            self.checked_rights = version;
+        }
     }
 
     /// Cancels the watchers whose range the client may no longer read (WATCH-1).

@@ -55,7 +55,7 @@ pub(crate) fn items(auth: &Auth) -> [KeyValues; 3] {
         let no_password = UserAddOptions { no_password: true };
         let row = UserRow {
             name: name.into(),
-            password: user.password.clone().unwrap_or_default(),
+            password: user.password.as_deref().unwrap_or_default().into(),
             roles: user.roles.iter().map(String::from).collect(),
             options: user.password.is_none().then_some(no_password),
         };

@@ -9,7 +9,7 @@ use crate::error::Unavailable;
 use crate::fs::FsDisk;
 use crate::inbox::Inbox;
 use crate::model::{block_on, spawn};
-use crate::node::{Base, CallMemory, Proposer, Submitted, UnadmittedWrite, Write, put};
+use crate::node::{Admission, Base, CallMemory, Proposer, Submitted, UnadmittedWrite, Write, put};
 use crate::wait_queue::WaitQueue;
 use crate::waiters::AppliedWrite;
 
@@ -55,7 +55,7 @@ pub(super) fn throttled_writes_get_free_room() {
 async fn write(proposer: &Proposer) -> Result<(), Unavailable> {
     let write = Write { requester: &Requester::Anonymous, operation: &put("value") };
     let unadmitted = UnadmittedWrite { reply_bytes: 0, memory: &CallMemory::for_member() };
-    let submitted = proposer.queue(&write, &unadmitted, &None)?;
+    let submitted = proposer.queue(&write, &Admission, &unadmitted, &None)?;
     let Submitted::Queued(receiver, _) = submitted.expect("the queue has no limit");
     receiver.await.expect("each write gets a result").map(drop)
 }

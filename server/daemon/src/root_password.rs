@@ -190,7 +190,8 @@ async fn reset(node: &Node, file: Option<&Path>) -> Result<(), Box<dyn Error + S
 }
 
 async fn stored_hash(node: &Node) -> Option<String> {
-    node.view_cluster(|state| state.store().auth().users().get(ROOT)?.password.clone()).await
+    let hash = node.view_cluster(|state| state.store().auth().users().get(ROOT)?.password.clone());
+    hash.await.as_deref().map(String::from)
 }
 
 /// The first command that is still missing. The caller must add the password to `AddUser`.

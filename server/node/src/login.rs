@@ -119,7 +119,7 @@ impl Logins {
             let found = self.reader.view(|store| {
                 let auth = store.auth();
                 let user = auth.users().get(name);
-                (user.and_then(|user| user.password.clone()), auth.revision())
+                (user.and_then(|user| user.password.as_deref().map(String::from)), auth.revision())
             });
             let (hash, revision) = found.await;
             // Catching up did not change the hash, so the password really is wrong.

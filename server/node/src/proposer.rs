@@ -287,7 +287,7 @@ impl Proposer {
                 .view(|state_machine| admission.step(&write, state_machine.state(), &unadmitted));
             let (event, limit) = match step.await {
                 // ADMISSION-1: nothing waits between the decision and the queue.
-                Step::Admit => match self.queue(&write, &unadmitted, &client)? {
+                Step::Admit => match self.queue(&write, &admission, &unadmitted, &client)? {
                     Some(submitted) => return Ok(submitted),
                     None => continue,
                 },
@@ -358,6 +358,7 @@ impl Proposer {
     fn queue(
         &self,
         &Write { requester, operation, .. }: &Write<'_>,
+        admission: &Admission,
         unadmitted: &UnadmittedWrite<'_>,
         client: &Option<Weak<()>>,
     ) -> Result<Option<Submitted>, Unavailable> {
@@ -366,7 +367,7 @@ impl Proposer {
         // Hold the lock from numbering the proposal to adding its waiter, so that the counter
         // matches the waiter's slot.
         let mut inbox = self.base.inbox.lock();
-        if !queue_of(&self.base, &inbox).admits(operation) {
+        if !admission.may_join(&queue_of(&self.base, &inbox), operation) {
             return Ok(None);
         }
         let proposal = self.proposal(&inbox, requester, operation)?;

@@ -46,7 +46,7 @@ pub(crate) async fn copy(auth: &Auth, target: &Target) -> Result<(), Stop> {
 fn request(auth: &Auth) -> SetUsersRequest {
     let users = auth.users().iter().map(|(name, user)| User {
         name: name.into(),
-        password: user.password.clone().unwrap_or_default(),
+        password: user.password.as_deref().unwrap_or_default().into(),
         no_password: user.password.is_none(),
         roles: user.roles.iter().map(String::from).collect(),
     });

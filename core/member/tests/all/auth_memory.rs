@@ -10,7 +10,7 @@ use quorate_member::admission::{
 use quorate_member::{AutoCompaction, DiskValues, KindPolicy, KindSizes, StateLimits};
 use quorate_store::auth::tree::{self, Patterns};
 use quorate_store::auth::{Access, Change, User};
-use quorate_store::command::{Proposal, RequestId};
+use quorate_store::command::{Blob, Proposal, Put, RequestId};
 use quorate_store::{
     Auth, ClusterTime, Command, CostLimits, KeyRange, LogPosition, MemberInfo, Operation, Refusal,
     ReplicatedState, Requester, UnixMs, mirror,
@@ -24,6 +24,7 @@ struct Voter {
     limits: StateLimits,
     max_keys_bytes: u64,
     is_memory_full: bool,
+    peers: usize,
     in_flight: Vec<Proposal>,
 }
 
@@ -39,15 +40,14 @@ impl Voter {
             },
             max_keys_bytes: MAX_KEYS_BYTES,
             is_memory_full: false,
+            peers: 0,
             in_flight: Vec::new(),
         }
     }
 
     /// Proposes a write. The writes in flight are applied only if it has to wait for them.
     fn propose(&mut self, operation: &Operation) -> Result<(), Rejection> {
-        let cost_limits = CostLimits::DEFAULT;
-        let timeout = Duration::from_secs(7);
-        let write = Write { requester: &Requester::Member, operation, cost_limits, timeout };
+        let write = write(operation);
         let mut admission = Admission::default();
         loop {
             match admission.step(&write, &self.state, self) {
@@ -57,9 +57,13 @@ impl Voter {
                 Step::Wait(event, _) => assert!(matches!(event, Event::ReadIndex), "{event:?}"),
             }
         }
-        let id = RequestId::default();
-        self.in_flight.push(Proposal::requested_by(write.requester, id, UnixMs(0), operation));
+        self.enqueue(operation);
         Ok(())
+    }
+
+    fn enqueue(&mut self, operation: &Operation) {
+        let id = RequestId::default();
+        self.in_flight.push(Proposal::requested_by(&Requester::Member, id, UnixMs(0), operation));
     }
 
     fn apply(&mut self) {
@@ -106,7 +110,7 @@ impl Host for Voter {
     fn queue(&self) -> Queue {
         Queue {
             limits: QueueLimits::new(usize::MAX, usize::MAX, u64::MAX),
-            peers: 0,
+            peers: self.peers,
             requests: self.in_flight.len(),
             bytes: self.in_flight.iter().map(Proposal::len).sum(),
             bytes_in_line: 0,
@@ -128,6 +132,17 @@ impl Host for Voter {
 }
 
 const FULL: Result<(), Rejection> = Err(Rejection::Store(Refusal::AuthMemoryFull));
+
+fn write(operation: &Operation) -> Write<'_> {
+    let cost_limits = CostLimits::DEFAULT;
+    let timeout = Duration::from_secs(7);
+    Write { requester: &Requester::Member, operation, cost_limits, timeout }
+}
+
+/// Adds a role that takes a little more than this part of the memory.
+fn add_large_role(percent: u64) -> Operation {
+    Operation::Auth(Change::AddRole { name: "r".repeat((MAX_KEYS_BYTES * percent / 100) as usize) })
+}
 
 fn add_user(name: &str) -> Change {
     Change::AddUser { name: name.into(), password: Some("hash".into()) }
@@ -160,11 +175,13 @@ fn admission_9_beyond_the_limit_only_growth_is_refused() {
     let mut voter = Voter::new();
     for change in [
         add_user("root"),
+        Change::AddUser { name: "cert".into(), password: None },
         Change::GrantRole { user: "root".into(), role: "root".into() },
         Change::AddRole { name: "app".into() },
         Change::GrantRole { user: "root".into(), role: "app".into() },
         grant("/a", false),
         grant("/b", false),
+        grant("/w", true),
     ] {
         voter.change(change).unwrap();
     }
@@ -178,6 +195,8 @@ fn admission_9_beyond_the_limit_only_growth_is_refused() {
         Change::SetPassword { name: "0".into(), password: "h".repeat(100) },
         grant("/c", false),
         update_role(&["/c"], &[]),
+        // The permission to write stays.
+        update_role(&["/c"], &["/w"]),
     ] {
         assert_eq!(voter.change(change.clone()), FULL, "{change:?}");
     }
@@ -187,9 +206,18 @@ fn admission_9_beyond_the_limit_only_growth_is_refused() {
         Change::SetPassword { name: "root".into(), password: "next".into() },
         Change::GrantRole { user: "root".into(), role: "app".into() },
         grant("/a", true),
-        update_role(&[], &["/b"]),
+        Change::SetPassword { name: "cert".into(), password: "ignored".into() },
+        update_role(&["/b/x"], &["/b"]),
+        update_role(&[], &["/b/x"]),
+        Change::Tree(tree::Write::PutUser {
+            name: "root".into(),
+            password: None,
+            roles: Vec::new(),
+            grant: vec!["new".into()],
+            revoke: vec!["app".into()],
+        }),
         Change::RevokePermission { role: "app".into(), range: KeyRange::point("/a".into()) },
-        Change::RevokeRole { user: "root".into(), role: "app".into() },
+        Change::RevokeRole { user: "root".into(), role: "new".into() },
         Change::DeleteRole { name: "app".into() },
         Change::Disable,
     ] {
@@ -217,4 +245,58 @@ fn admission_9_the_users_of_a_mirror_must_fit() {
     };
     assert_eq!(Voter::new().propose(&copy(100)), Ok(()));
     assert_eq!(Voter::new().propose(&copy(5_000)), FULL);
+}
+
+#[test]
+fn admission_9_users_do_not_fill_the_memory_beyond_what_keys_and_history_leave() {
+    let mut voter = Voter::new();
+    for number in 0..2_000 {
+        let key = (number % 1_000).to_string().into();
+        let value = Blob::new("value".into());
+        voter.enqueue(&Operation::Put(Put {
+            key,
+            value,
+            lease: 0,
+            prev_kv: false,
+            ignore_value: false,
+            ignore_lease: false,
+        }));
+    }
+    voter.apply();
+    let used_bytes = |voter: &Voter| {
+        voter.state.store().live_memory_bytes() + voter.state.store().history_memory_bytes()
+    };
+    // Less than the reserve for users is free.
+    voter.max_keys_bytes = (used_bytes(&voter) + 500) / 7 * 7;
+    voter.fill();
+    assert!(!voter.state.store().auth().is_empty());
+    assert!(used_bytes(&voter) <= voter.max_keys_bytes);
+}
+
+#[test]
+fn admission_9_each_member_has_a_share_of_the_free_memory() {
+    let mut voter = Voter { peers: 2, ..Voter::new() };
+    assert_eq!(voter.propose(&add_large_role(34)), FULL);
+    assert_eq!(voter.propose(&add_large_role(33)), Ok(()));
+}
+
+#[test]
+fn admission_9_of_two_threads_that_were_admitted_only_the_first_joins_the_queue() {
+    let mut voter = Voter::new();
+    let operation = add_large_role(70);
+    let mut admission = Admission::default();
+    assert!(matches!(admission.step(&write(&operation), &voter.state, &voter), Step::Admit));
+    assert!(admission.may_join(&voter.queue(), &operation));
+    voter.propose(&add_large_role(60)).unwrap();
+    assert!(!admission.may_join(&voter.queue(), &operation));
+}
+
+#[test]
+fn admission_9_a_burst_cannot_trade_one_permission_for_many() {
+    let mut voter = Voter::new();
+    voter.change(Change::AddRole { name: "app".into() }).unwrap();
+    voter.change(grant("/a", false)).unwrap();
+    voter.max_keys_bytes = 7;
+    assert_eq!(voter.propose(&Operation::Auth(update_role(&["/b"], &["/a"]))), Ok(()));
+    assert_eq!(voter.propose(&Operation::Auth(update_role(&["/c"], &["/a"]))), FULL);
 }

@@ -117,7 +117,7 @@ impl Auth {
             Change::SetPassword { name, password } => {
                 let mut user = self.user(&name)?;
                 // A user that was created without a password stays without one.
-                user.password = user.password.map(|_| password);
+                user.password = user.password.map(|_| password.into());
                 self.set_password(&name, user)
             }
             Change::GrantRole { user, role } => self.grant_role(&user, role)?,

@@ -24,6 +24,16 @@ pub(super) enum Action {
     Write = 1,
 }
 
+impl Access {
+    /// Whether `action` is permitted.
+    pub(super) fn field_mut(&mut self, action: Action) -> &mut bool {
+        match action {
+            Action::Read => &mut self.read,
+            Action::Write => &mut self.write,
+        }
+    }
+}
+
 /// A range and its access, encoded as in a role's row. So it takes one allocation, and hashing the
 /// row needs no encoding.
 #[derive(Clone, Eq, PartialEq)]

@@ -7,6 +7,11 @@
 //! With many roles, the index of all permissions tells which roles to ask. But the permissions of
 //! other roles may crowd that index at a key. So a check gives up on the index after as many
 //! permissions as the user has roles, and asks each role instead.
+//!
+//! So a check has one step for each time that the permitting role changes within the range, or
+//! among the keys of a lease, and never more steps than the user has permissions. A step mostly
+//! takes one search, and at worst two for each role of the user. Only a merged copy for each user
+//! could avoid that, and its memory would grow with users times permissions.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;

@@ -123,8 +123,8 @@ fn overlap_count(earlier: Option<&Permission>, later: Option<&Permission>) -> us
 }
 
 fn locate(range: &KeyRange) -> impl Fn(&Permission) -> Ordering {
-    let wanted = Permission::sort_key_for(range);
-    move |permission| wanted.cmp(&permission.sort_key())
+    let sort_key = Permission::sort_key_for(range);
+    move |permission| sort_key.cmp(&permission.sort_key())
 }
 
 fn next_readable_start<'a>(node: Option<&'a Node<Permission>>, key: &[u8]) -> Option<&'a [u8]> {

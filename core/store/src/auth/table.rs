@@ -15,6 +15,11 @@ pub trait Row: Clone + Eq {
 
     /// The memory that it refers to, with its part of the indexes, in bytes.
     fn memory_bytes(&self) -> u64;
+
+    /// The auth revision at which its password was set; 0 for a role.
+    fn since(&self) -> u64 {
+        0
+    }
 }
 
 /// Users or roles by name. Its clones share them.
@@ -124,9 +129,14 @@ impl<V: Row> Entry<V> {
 }
 
 impl<V: Row> Item for Entry<V> {
-    type Summary = ();
+    /// The latest [`Row::since`].
+    type Summary = u64;
 
     fn order(&self, other: &Self) -> Ordering {
         self.name.cmp(&other.name)
+    }
+
+    fn summarize(&self, left: Option<&u64>, right: Option<&u64>) -> u64 {
+        left.into_iter().chain(right).copied().fold(self.value.since(), u64::max)
     }
 }

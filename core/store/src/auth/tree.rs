@@ -10,6 +10,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
+use super::permission::Action;
 use super::{Access, Auth, GUEST, ROOT, Reply, Role, RoleList, User};
 use crate::{KeyEnd, KeyRange};
 
@@ -213,7 +214,7 @@ impl Auth {
         let roles = RoleList::Stored(user.roles.clone());
         // Only a new password ends the user's logins (USER-1).
         match password {
-            Some(_) => self.set_password(&name, User { password, ..user }),
+            Some(hash) => self.set_password(&name, User { password: Some(hash.into()), ..user }),
             None => self.set_user(&name, Some(user)),
         };
         Ok(Reply::User { created: false, roles })
@@ -225,8 +226,8 @@ impl Auth {
         }
         let mut role = Role::new();
         // Unlike in an update, a repeated pattern is not an error.
-        for (range, write) in permissions.ranges() {
-            set_access(&mut role, &range, write, true);
+        for (range, action) in permissions.ranges() {
+            set_access(&mut role, &range, action, true);
         }
         self.set_role(&name, Some(role));
         Ok(Reply::Done)
@@ -242,15 +243,16 @@ impl Auth {
             return Err(Refusal::RoleNotFound(name));
         };
         let mut role = old.clone();
-        for (range, write) in grant.ranges() {
-            if set_access(&mut role, &range, write, true) {
+        for (range, action) in grant.ranges() {
+            if set_access(&mut role, &range, action, true) {
                 let pattern = pattern_of(&range).unwrap_or_default();
+                let write = matches!(action, Action::Write);
                 return Err(Refusal::PermissionGranted { pattern, write });
             }
         }
         // Unlike a repeated grant, revoking a missing permission is no error.
-        for (range, write) in revoke.ranges() {
-            set_access(&mut role, &range, write, false);
+        for (range, action) in revoke.ranges() {
+            set_access(&mut role, &range, action, false);
         }
         if role == *old {
             return Err(Refusal::RoleUnchanged);
@@ -260,11 +262,10 @@ impl Auth {
     }
 }
 
-/// Grants or revokes writing a range, or reading it. Returns whether it was granted before.
-fn set_access(role: &mut Role, range: &KeyRange, write: bool, is_granted: bool) -> bool {
+/// Grants or revokes `action` for a range. Returns whether it was granted before.
+fn set_access(role: &mut Role, range: &KeyRange, action: Action, is_granted: bool) -> bool {
     let mut access = role.get(range).unwrap_or_default();
-    let field = if write { &mut access.write } else { &mut access.read };
-    let was_granted = core::mem::replace(field, is_granted);
+    let was_granted = core::mem::replace(access.field_mut(action), is_granted);
     // A permission without any access could not be encoded.
     if access == Access::default() {
         role.remove(range);
@@ -293,10 +294,10 @@ impl Patterns {
         Self { read: all(), write: all() }
     }
 
-    /// The ranges of the patterns; true for writing, false for reading.
-    pub(super) fn ranges(&self) -> impl Iterator<Item = (KeyRange, bool)> {
-        let read = self.read.iter().map(|pattern| (range_of(pattern), false));
-        let write = self.write.iter().map(|pattern| (range_of(pattern), true));
+    /// The ranges of the patterns, each with the action of its list.
+    pub(super) fn ranges(&self) -> impl Iterator<Item = (KeyRange, Action)> {
+        let read = self.read.iter().map(|pattern| (range_of(pattern), Action::Read));
+        let write = self.write.iter().map(|pattern| (range_of(pattern), Action::Write));
         read.chain(write)
     }
 }

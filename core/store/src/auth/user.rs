@@ -11,7 +11,7 @@ use super::set::{Item, Set};
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct User {
     /// The bcrypt hash of the password; `None` if the user can never have one.
-    pub password: Option<String>,
+    pub password: Option<Arc<str>>,
     /// The user's roles. v2 may have deleted or never created some of them.
     pub roles: RoleNames,
     /// The auth revision at which the password was set. Earlier logins are invalid.
@@ -21,7 +21,7 @@ pub struct User {
 impl User {
     /// A user with this password hash; without one, the user can never log in with a password.
     pub fn new(password: Option<String>, roles: impl IntoIterator<Item = String>) -> Self {
-        let mut user = Self { password, ..Self::default() };
+        let mut user = Self { password: password.map(Arc::from), ..Self::default() };
         for role in roles {
             user.roles.insert(&role);
         }

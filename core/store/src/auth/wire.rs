@@ -236,6 +236,10 @@ impl Row for User {
     fn memory_bytes(&self) -> u64 {
         size::of_user(self)
     }
+
+    fn since(&self) -> u64 {
+        self.since
+    }
 }
 
 /// As [`Write::bytes`], without a buffer.

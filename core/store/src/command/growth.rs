@@ -42,15 +42,31 @@ impl Operation {
         }
     }
 
-    /// Maximum bytes that it adds to the memory of the users and roles in `auth`.
+    /// Maximum bytes that it adds to the memory of the users and roles in `auth`; `None` if it adds
+    /// nothing, whatever is applied before it.
     #[inline]
-    pub fn auth_growth_bytes(&self, auth: &Auth) -> u64 {
+    pub fn auth_growth_bytes(&self, auth: &Auth) -> Option<u64> {
         match self {
             Self::Auth(change) => auth.memory_growth_bytes(change),
             Self::Mirror(mirror::Change::Users(users)) => {
-                users.memory_bytes().saturating_sub(auth.memory_bytes())
+                Some(users.memory_bytes().saturating_sub(auth.memory_bytes()))
             }
-            _ => 0,
+            Self::Mirror(_)
+            | Self::Put(_)
+            | Self::Txn(_)
+            | Self::Tree(_)
+            | Self::DeleteRange(_)
+            | Self::Compact { .. }
+            | Self::LeaseGrant { .. }
+            | Self::LeaseRevoke { .. }
+            | Self::LeaseRenew { .. }
+            | Self::LeaseRenewBatch { .. }
+            | Self::LeaseEnds { .. }
+            | Self::Alarm { .. }
+            | Self::Expire
+            | Self::Tick
+            | Self::UpgradeFormat
+            | Self::Member { .. } => None,
         }
     }
 

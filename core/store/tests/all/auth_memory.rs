@@ -127,6 +127,21 @@ fn user_4_neither_a_walk_nor_a_change_during_it_copies_users_and_roles() {
 }
 
 #[test]
+fn user_4_deleting_a_role_copies_no_password_and_its_users_only_for_a_walk() {
+    let users_of_a_role = &SHAPES[3..4];
+    let delete = || Change::DeleteRole { name: "shared".into() };
+    let mut store = build(users_of_a_role, 2_000);
+    let _baseline = store.auth().baseline();
+    let ((), peak_bytes) = measure_peak(|| apply(&mut store, delete()));
+    assert!(peak_bytes < 16 << 10, "{peak_bytes} bytes");
+
+    let mut store = build(users_of_a_role, 2_000);
+    let _head = store.head();
+    let ((), peak_bytes) = measure_peak(|| apply(&mut store, delete()));
+    assert!(peak_bytes < 2_000 * 140, "{peak_bytes} bytes");
+}
+
+#[test]
 fn a_walk_emits_users_and_roles_in_steps() {
     let mut world = World::default();
     for number in 0..500 {

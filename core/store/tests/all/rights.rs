@@ -162,7 +162,8 @@ fn user_2_rights_are_the_union_of_the_roles() {
             let before = world.store().auth().clone();
             world.apply(&operation);
             let auth = world.store().auth();
-            let max_bytes = before.memory_bytes() + operation.auth_growth_bytes(&before);
+            let max_bytes =
+                before.memory_bytes() + operation.auth_growth_bytes(&before).unwrap_or(0);
             assert!(auth.memory_bytes() <= max_bytes, "{operation:?}");
             if step % 30 != 0 {
                 continue;

@@ -1,5 +1,6 @@
 //! Which watchers a change of users and roles wakes (HUBS-2).
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Poll, Wake, Waker};
@@ -33,10 +34,13 @@ impl Wake for WakeFlag {
 struct Connection {
     requester: Requester,
     is_denied: bool,
+    /// How often a v3 stream has checked permissions.
+    checks: Cell<usize>,
 }
 
 impl Output for Connection {
     fn identify(&self, auth: &Auth) -> Option<Requester> {
+        self.checks.update(|checks| checks + 1);
         Some(if auth.is_enabled() { self.requester.clone() } else { Requester::Anonymous })
     }
 
@@ -163,14 +167,14 @@ impl Member {
     }
 
     fn add_client(&mut self, label: String, watch: Watch, requester: Requester) {
-        let connection = Connection { requester, is_denied: false };
+        let connection = Connection { requester, is_denied: false, checks: Cell::new(0) };
         let mut client = Client { label, watch, connection, flag: Arc::default() };
         client.run(&self.store);
         self.clients.push(client);
     }
 
-    /// Applies a batch, and lists the clients that it wakes. `!` marks those that are cancelled.
-    fn apply(&mut self, changes: impl IntoIterator<Item = Change>) -> String {
+    /// Applies a batch. No client runs.
+    fn publish(&mut self, changes: impl IntoIterator<Item = Change>) {
         let before = Mark::of(&self.store);
         for change in changes {
             let id = RequestId::default();
@@ -181,6 +185,11 @@ impl Member {
             outcome.expect("no value is read").result.expect("a valid change");
         }
         self.hubs.publish(&self.store, before, false);
+    }
+
+    /// Applies a batch, and lists the clients that it wakes. `!` marks those that are cancelled.
+    fn apply(&mut self, changes: impl IntoIterator<Item = Change>) -> String {
+        self.publish(changes);
         let mut woken = Vec::new();
         for client in &mut self.clients {
             if client.flag.0.swap(false, Ordering::Relaxed) {
@@ -213,7 +222,14 @@ fn hubs_2_a_change_wakes_only_the_watchers_that_may_have_lost_a_permission() {
         range: KeyRange::point(KEY.into()),
         access: Access { read: false, write: true },
     };
+    let also_write = Change::GrantPermission {
+        role: "own".into(),
+        range: KeyRange::point(KEY.into()),
+        access: Access { read: true, write: true },
+    };
     for (change, woken) in [
+        (also_write, ""),
+        (Change::GrantRole { user: "ann".into(), role: "own".into() }, ""),
         (add_user("new"), ""),
         (Change::AddRole { name: "new".into() }, ""),
         (grant("shared", "/new"), ""),
@@ -250,4 +266,32 @@ fn a_watch_that_has_ended_leaves_the_index_of_users() {
     let flags: Vec<_> = member.clients.drain(..).map(|client| client.flag).collect();
     // The index would keep the watchers, and they their wakers.
     assert!(flags.iter().all(|flag| Arc::strong_count(flag) == 1));
+}
+
+#[test]
+fn hubs_2_a_stream_checks_nothing_after_a_change_of_other_users() {
+    let mut member = Member::new();
+    let checks = member.clients[0].connection.checks.get();
+    member.publish([add_user("new"), revoke("own", KEY)]);
+    // Queues all watchers, as an event would.
+    member.hubs.publish(&member.store, Mark::of(&member.store), true);
+    assert_eq!(member.apply([]), "ann3 ann2 bob3 bob2 cy3! cy2! guest2");
+    assert_eq!(member.clients[0].connection.checks.get(), checks);
+}
+
+#[test]
+fn watch_1_a_restriction_between_a_poll_and_its_step_counts() {
+    let restart = vec![Change::Disable, Change::Enable];
+    for changes in [vec![revoke("shared", KEY)], restart] {
+        let mut member = Member::new();
+        let Client { watch: Watch::V3(mut stream), mut connection, .. } = member.clients.remove(0)
+        else {
+            panic!("the first client uses v3");
+        };
+        member.hubs.publish(&member.store, Mark::of(&member.store), true);
+        assert_eq!(stream.poll(Waker::noop()), Next::Step);
+        member.publish(changes);
+        stream.step(&member.store, &ColdLog::default(), Waker::noop(), &mut connection).unwrap();
+        assert!(connection.is_denied);
+    }
 }

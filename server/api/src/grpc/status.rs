@@ -72,10 +72,7 @@ pub fn refused(refusal: Refusal) -> Status {
             return Reason::NoSpace.attach(status);
         }
         // Kubernetes shows this text to its user, and does not retry.
-        R::KindFull(_) | R::ReserveFull => {
-            return Reason::NoSpace.attach(Status::resource_exhausted(refusal.to_string()));
-        }
-        R::AuthMemoryFull => {
+        R::KindFull(_) | R::ReserveFull | R::AuthMemoryFull => {
             return Reason::NoSpace.attach(Status::resource_exhausted(refusal.to_string()));
         }
         R::Corrupt => (Code::DataLoss, "corrupt cluster"),

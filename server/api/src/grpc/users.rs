@@ -5,7 +5,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use prost::encoding::{WireType, encode_key, encode_varint, key_len};
+use prost::encoding::{WireType, encode_key, encode_varint, key_len, message};
 use prost::{Message as _, length_delimiter_len};
 use quorate_proto::authpb::{Permission, permission::Type};
 use quorate_proto::convert;
@@ -27,9 +27,8 @@ use quorate_auth::Caller;
 use quorate_net::memory::CallMemory;
 use quorate_node::{Linearized, LoginError};
 
-/// The memory of a permission in a response without its keys, in bytes: its message in a growing
-/// list, and the overhead of its allocations.
-const PERMISSION_BYTES: u64 = 256;
+/// The field of the list in a response with users, roles or permissions.
+const LIST_FIELD: u32 = 2;
 
 fn admits_guests(store: &Store) -> bool {
     let auth = store.auth();
@@ -173,21 +172,21 @@ impl AuthApi<'_> {
         self.names(|| auth.roles().keys()).await
     }
 
-    /// The response with a list of names, which are field 2 for users and for roles. Encoding them
-    /// from the store needs no copy, so a member whose users have filled its memory can list them.
+    /// The response with a list of names. Encoding them from the store needs no copy, so a member
+    /// whose users have filled its memory can list them.
     async fn names<'a, I: Iterator<Item = &'a str>>(
         &self,
         names: impl Fn() -> I,
     ) -> Result<Bytes, Status> {
-        const FIELD: u32 = 2;
         let head = AuthUserListResponse { header: self.api.latest_header(), users: Vec::new() };
-        let field_len = |name: &str| key_len(FIELD) + length_delimiter_len(name.len()) + name.len();
+        let field_len =
+            |name: &str| key_len(LIST_FIELD) + length_delimiter_len(name.len()) + name.len();
         let len = head.encoded_len() + names().map(field_len).sum::<usize>();
         self.memory.reserve(len as u64).await.map_err(status::no_memory)?;
         let mut buffer = prefixed(len);
         head.encode(&mut buffer).expect("the buffer has room for it");
         for name in names() {
-            encode_key(FIELD, WireType::LengthDelimited, &mut buffer);
+            encode_key(LIST_FIELD, WireType::LengthDelimited, &mut buffer);
             encode_varint(name.len() as u64, &mut buffer);
             buffer.extend_from_slice(name.as_bytes());
         }
@@ -225,21 +224,27 @@ impl AuthApi<'_> {
         let Some(role) = auth.roles().get(&name) else {
             return Err(status::auth(Refusal::RoleNotFound(name)));
         };
-        // The keys are copied to the messages, and from there to the response.
-        let bytes = 2 * auth.roles().row_bytes_of(&name) + PERMISSION_BYTES * role.len() as u64;
-        self.memory.reserve(bytes).await.map_err(status::no_memory)?;
-        let header = self.api.latest_header();
+        let mut head = AuthRoleGetResponse { header: self.api.latest_header(), perm: Vec::new() };
         // The root role needs no stored permissions. Like etcd, report access to all keys.
-        let perm = if name == ROOT {
-            vec![Permission {
+        if name == ROOT {
+            head.perm.push(Permission {
                 perm_type: Type::Readwrite.into(),
                 range_end: b"\0"[..].into(),
                 ..Permission::default()
-            }]
-        } else {
-            role.iter().map(|(range, access)| convert::permission(&range, access)).collect()
-        };
-        Ok(framed(&AuthRoleGetResponse { header, perm }))
+            });
+            return Ok(framed(&head));
+        }
+        // One permission at a time, so that only the response takes memory.
+        let permissions = || role.iter().map(|(range, access)| convert::permission(&range, access));
+        let lens = permissions().map(|permission| message::encoded_len(LIST_FIELD, &permission));
+        let len = head.encoded_len() + lens.sum::<usize>();
+        self.memory.reserve(len as u64).await.map_err(status::no_memory)?;
+        let mut buffer = prefixed(len);
+        head.encode(&mut buffer).expect("the buffer has room for it");
+        for permission in permissions() {
+            message::encode(LIST_FIELD, &permission, &mut buffer);
+        }
+        Ok(buffer.freeze())
     }
 
     async fn hash_password(&self, user: &str, password: &str) -> Result<String, Status> {

@@ -121,7 +121,7 @@ async fn get(
         // Go writes `null` for a nil slice.
         ("users", "") if auth.users().is_empty() => Ok("{\"users\":null}\n".to_owned()),
         ("users", "") => {
-            let roles = encode_roles(memory, auth, || auth.roles().keys().chain([ROOT])).await?;
+            let roles = encode_roles(memory, auth, || granted_roles(auth)).await?;
             build_body(memory, |out| {
                 out("{\"users\":[");
                 for (position, (name, user)) in auth.users().iter().enumerate() {
@@ -162,6 +162,11 @@ async fn get(
     }
 }
 
+/// The roles that the list of users may show.
+fn granted_roles(auth: &Auth) -> impl Iterator<Item = &str> {
+    auth.roles().keys().filter(|role| auth.is_granted(role)).chain([ROOT])
+}
+
 /// Encodes each of these roles once. A list of users repeats a role for each of its users.
 async fn encode_roles<'a, I: Iterator<Item = &'a str>>(
     memory: &CallMemory<'_>,
@@ -176,7 +181,9 @@ async fn encode_roles<'a, I: Iterator<Item = &'a str>>(
 /// The memory that encoding a role takes, in bytes.
 fn encoding_bytes(name: &str, role: Option<&Role>) -> u64 {
     let ranges = role.into_iter().flat_map(Role::iter);
-    let patterns = ranges.map(|(range, _)| 2 * text_bytes(&range.start));
+    let patterns = ranges.map(|(range, access)| {
+        (u64::from(access.read) + u64::from(access.write)) * text_bytes(&range.start)
+    });
     ROLE_BYTES + text_bytes(name.as_bytes()) + patterns.sum::<u64>()
 }
 
@@ -483,4 +490,17 @@ fn role_with(name: &str, Paths { read, write }: &Paths) -> String {
     let read = encode(read);
     let write = encode(write);
     format!(r#"{{"role":{name},"permissions":{{"kv":{{"read":{read},"write":{write}}}}}}}"#)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_list_of_users_encodes_only_roles_that_a_user_has() {
+        let roles = ["granted", "unused"].map(|name| (name.to_owned(), Role::new()));
+        let ann = User::new(None, ["deleted".to_owned(), "granted".to_owned()]);
+        let auth = Auth::imported(false, 1, roles, [("ann".to_owned(), ann)]);
+        assert_eq!(granted_roles(&auth).collect::<Vec<_>>(), ["granted", ROOT]);
+    }
 }
