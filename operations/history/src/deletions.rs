@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use quorate_backup::{BackupError, UnknownTime};
-use quorate_kubernetes::{Error, Object, decode};
+use quorate_kubernetes::{DecodeLimits, Error, Object};
 use quorate_proto::inspect::{self, DeletionsRequest, DeletionsResponse, Gap};
 use quorate_proto::list::limit;
 use quorate_store::{Key, KeyRange, Revision, ValueError};
@@ -64,6 +64,7 @@ pub struct Deletions {
     forgotten: Option<Stamp>,
     bytes: usize,
     is_done: bool,
+    decode_limits: DecodeLimits,
 }
 
 impl Deletions {
@@ -77,6 +78,11 @@ impl Deletions {
             is_in_past: until.is_some(),
             ..Self::default()
         }
+    }
+
+    /// Sets the limits for the objects that it decodes from now on.
+    pub fn limit_decoding(&mut self, limits: DecodeLimits) {
+        self.decode_limits = limits;
     }
 
     /// The period, and how far it was read.
@@ -234,7 +240,7 @@ impl Deletions {
     fn begin(&self, write: &Write) -> Option<Record> {
         let before = write.before.as_ref()?;
         let stamp = Stamp::of(write);
-        let decoded = decode(write.after.as_ref().unwrap_or(before))?;
+        let decoded = self.decode_limits.decode(write.after.as_ref().unwrap_or(before))?;
         let object = decoded.as_ref().ok();
         let is_ending = write.after.is_none() || object.is_some_and(Object::is_terminating);
         let key = self.filter.parse(&write.key)?;
@@ -252,7 +258,7 @@ impl Deletions {
                 object.map_or(written.is_near(stamp, UNINSTALL_MS), Object::is_uninstalled);
             (highest == number && is_marked).then_some(*written)
         });
-        let previous = decode(before).and_then(Result::ok);
+        let previous = self.decode_limits.decode(before).and_then(Result::ok);
         let updates = if object.is_none() { self.updates.get(&write.key) } else { None };
         Some(Record {
             key: write.key.clone(),

@@ -16,7 +16,7 @@ mod report;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_kubernetes::{Object, decode};
+use quorate_kubernetes::{DecodeLimits, Object};
 use quorate_proto::inspect::{Gap, RecoverRequest};
 use quorate_store::{KeyRange, Position, Revision, UnixMs, ValueError};
 
@@ -97,6 +97,7 @@ pub struct Recovery {
     bytes: usize,
     /// A lower limit than [`MAX_BYTES`].
     memory_limit: Option<usize>,
+    decode_limits: DecodeLimits,
     /// If set, the writes are only collected here.
     raw: Option<RawPage>,
 }
@@ -125,6 +126,11 @@ impl Recovery {
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
         self.memory_limit = Some(bytes / MEMORY_FACTOR);
         self
+    }
+
+    /// Sets the limits for the objects that it decodes from now on.
+    pub fn limit_decoding(&mut self, limits: DecodeLimits) {
+        self.decode_limits = limits;
     }
 
     /// Whether it collects a page of raw writes, and that is full.
@@ -312,7 +318,9 @@ impl Recovery {
         if newest.after.is_none() {
             return self.follow_unprinted(newest);
         }
-        let is_ending = |write: &&Write| write.after.as_deref().is_some_and(is_terminating);
+        let is_ending = |write: &&Write| {
+            write.after.as_deref().is_some_and(|after| is_terminating(after, self.decode_limits))
+        };
         let count = versions.iter().take_while(is_ending).count();
         if count > 0 && self.selection.is_dependency(key) {
             let beginning = versions[count - 1].position.revision;
@@ -329,7 +337,7 @@ impl Recovery {
     fn follow_unprinted(&mut self, write: &Write) {
         match (&write.before, &write.after) {
             (None, _) => self.cascade.remove(&write.key),
-            (Some(before), None) if !is_generated(before) => {
+            (Some(before), None) if !self.is_generated(before) => {
                 self.cascade.insert(&write.key, write.position.revision);
             }
             (Some(_), _) => {}
@@ -358,12 +366,12 @@ impl Recovery {
                 }
             }
             // Only a rollback of an uninstalled release makes a candidate live again.
-            (Some(_), Some(after)) if !is_terminating(after) => {
+            (Some(_), Some(after)) if !is_terminating(after, self.decode_limits) => {
                 if let Some(candidate) = candidate {
                     candidate.exists_again = true;
                 }
             }
-            (Some(before), _) if !is_terminating(before) => {
+            (Some(before), _) if !is_terminating(before, self.decode_limits) => {
                 let ended = (write.position.revision, write.time);
                 self.keep(&write.key, before, Some(ended));
             }
@@ -379,7 +387,7 @@ impl Recovery {
         if !self.selection.is_dependency(&write.key) {
             return;
         }
-        if write.after.as_deref().is_some_and(is_terminating) {
+        if write.after.as_deref().is_some_and(|after| is_terminating(after, self.decode_limits)) {
             let key = Bytes::copy_from_slice(&write.key);
             self.terminating.entry(key).or_insert(write.position.revision);
         } else {
@@ -390,7 +398,7 @@ impl Recovery {
     /// RECOVER-5: notes when Helm finishes a deployment of the release, or begins to uninstall it.
     fn follow_release(&mut self, write: &Write) {
         let record = |value: &Option<Bytes>| {
-            let object = object(value.as_ref()?)?;
+            let object = self.object(value.as_ref()?)?;
             (object.helm_status().is_some() && self.is_in_release(&object)).then_some(object)
         };
         if self.selection.query.release.is_some()
@@ -427,7 +435,7 @@ impl Recovery {
 
     fn keep(&mut self, key: &[u8], value: &Bytes, ended: Option<(Revision, UnixMs)>) {
         let earlier = self.forget(key).and_then(|earlier| earlier.end());
-        let object = object(value);
+        let object = self.object(value);
         let selection = &self.selection;
         let object = object.as_ref();
         let is_named = selection.is_named(key);
@@ -469,24 +477,25 @@ impl Recovery {
     fn forget(&mut self, key: &[u8]) -> Option<Candidate> {
         let candidate = self.candidates.remove(key)?;
         self.bytes -= key.len() + candidate.bytes();
-        if let Some(object) = candidate.value.as_deref().and_then(object)
+        if let Some(object) = candidate.value.as_deref().and_then(|value| self.object(value))
             && self.keys_by_uid.remove(object.uid()).is_some()
         {
             self.bytes -= object.uid().len();
         }
         Some(candidate)
     }
-}
 
-fn object(value: &[u8]) -> Option<Object> {
-    decode(value)?.ok()
-}
+    fn object(&self, value: &[u8]) -> Option<Object> {
+        self.decode_limits.decode(value)?.ok()
+    }
 
-fn is_generated(value: &[u8]) -> bool {
-    object(value).is_some_and(|object| object.is_generated())
+    fn is_generated(&self, value: &[u8]) -> bool {
+        self.object(value).is_some_and(|object| object.is_generated())
+    }
 }
 
 /// A value that cannot be decoded does not count as terminating.
-fn is_terminating(value: &[u8]) -> bool {
-    object(value).is_some_and(|object| object.is_terminating() || object.is_uninstalled())
+fn is_terminating(value: &[u8], limits: DecodeLimits) -> bool {
+    let object = limits.decode(value).and_then(Result::ok);
+    object.is_some_and(|object| object.is_terminating() || object.is_uninstalled())
 }

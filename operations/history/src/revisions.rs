@@ -12,6 +12,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use quorate_backup::{BackupError, FullCopy, UnknownTime};
+use quorate_kubernetes::DecodeLimits;
 use quorate_log::Disk;
 use quorate_proto::inspect::{
     Gap, HiddenWrites, KeyChange, RevisionSummary, RevisionsRequest, RevisionsResponse, Version,
@@ -48,6 +49,7 @@ pub struct Revisions {
     untimed: Revision,
     page_bytes: usize,
     steps: usize,
+    decode_limits: DecodeLimits,
 }
 
 impl Revisions {
@@ -66,7 +68,13 @@ impl Revisions {
             untimed: Revision::ZERO,
             page_bytes: 0,
             steps: 0,
+            decode_limits: DecodeLimits::default(),
         }
+    }
+
+    /// Sets the limits for the objects that it decodes from now on.
+    pub fn limit_decoding(&mut self, limits: DecodeLimits) {
+        self.decode_limits = limits;
     }
 
     /// The newest revision that is still to be read; zero if there is none.
@@ -281,7 +289,7 @@ impl Revisions {
         let KeyChange { key, before, after } = &row.keys[0];
         let before = before.as_ref().map(|version| &version.value[..]);
         let after = after.as_ref().map(|version| &version.value[..]);
-        let (write, is_object) = summarize_write(key, before, after);
+        let (write, is_object) = summarize_write(key, before, after, self.decode_limits);
         let is_in_root = row.key.starts_with(self.filter.root.as_bytes());
         if is_object && is_in_root && self.request.without_objects {
             self.hidden.objects += key_count(&row);

@@ -1,6 +1,6 @@
 //! Describes a write, or the writes of a row, in one line.
 
-use quorate_kubernetes::{Error, Object, Summary, decode_at};
+use quorate_kubernetes::{DecodeLimits, Error, Object, Summary};
 use quorate_proto::inspect::{RevisionSummary, UndoOrigin};
 use quorate_proto::size::size;
 use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory as _};
@@ -46,8 +46,9 @@ pub(crate) fn summarize_write(
     key: &[u8],
     before: Option<&[u8]>,
     after: Option<&[u8]>,
+    limits: DecodeLimits,
 ) -> (Summary, bool) {
-    let objects = [before, after].map(|value| decode_at(key, value?));
+    let objects = [before, after].map(|value| limits.decode_at(key, value?));
     let is_object = objects.iter().any(Option::is_some);
     let text_only = |text| Summary { text, ..Summary::default() };
     let summary = match (before, after, objects) {

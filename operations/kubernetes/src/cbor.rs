@@ -8,15 +8,15 @@ use cbor4ii::core::error::DecodeError;
 use cbor4ii::core::utils::SliceReader;
 use serde_json::Value;
 
-use crate::error::{Depth, Error};
+use crate::error::{DecodeLimits, Depth, Error};
 use crate::protobuf::{number, text_or_base64};
 
 /// Marks bytes that JSON has as base64. Source: RFC 8949, 3.4.5.2.
 const BASE64_TAG: u64 = 22;
 
 /// Decodes the item that follows the magic bytes.
-pub(crate) fn decode(bytes: &[u8]) -> Result<Value, Error> {
-    Depth::top(|depth| {
+pub(crate) fn decode(bytes: &[u8], limits: DecodeLimits) -> Result<Value, Error> {
+    Depth::top(limits, |depth| {
         depth.count(count_items(bytes))?;
         match Cbor::decode(&mut SliceReader::new(bytes)) {
             Ok(item) => convert(item, depth),

@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde_json::Value;
 
-use crate::error::{Error, max_text_bytes};
+use crate::error::Error;
 use crate::yaml;
 
 /// The fields that identify an item of a list, as Kubernetes' merge keys do. The first one that is
@@ -34,9 +34,13 @@ impl fmt::Display for Change {
 /// A value before and after; `None` where it is missing.
 type Pair<'a> = [Option<&'a Value>; 2];
 
-/// Returns the fields without children that differ.
-pub(crate) fn changes(before: &Value, after: &Value) -> Result<Vec<Change>, Error> {
-    let mut comparison = Comparison::default();
+/// Returns the fields without children that differ, unless their paths exceed `max_bytes`.
+pub(crate) fn changes(
+    before: &Value,
+    after: &Value,
+    max_bytes: usize,
+) -> Result<Vec<Change>, Error> {
+    let mut comparison = Comparison { max_bytes, ..Comparison::default() };
     comparison.compare([Some(before), Some(after)])?;
     Ok(comparison.changes)
 }
@@ -47,6 +51,7 @@ struct Comparison {
     changes: Vec<Change>,
     /// The size of the paths in `changes`.
     bytes: usize,
+    max_bytes: usize,
 }
 
 impl Comparison {
@@ -61,7 +66,7 @@ impl Comparison {
         let [before, after] = pair.map(|value| value.filter(is_leaf).map(yaml::scalar));
         if before != after {
             self.bytes += self.path.len();
-            if self.bytes > max_text_bytes() {
+            if self.bytes > self.max_bytes {
                 return Err(Error::TooLarge);
             }
             let path = self.path.trim_start_matches('.').to_owned();

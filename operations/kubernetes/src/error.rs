@@ -17,23 +17,29 @@ const MAX_TEXT_BYTES: usize = 32 << 20;
 const ITEM_MEMORY_BYTES: usize = 1_200;
 const TEXT_MEMORY_BYTES: usize = 10;
 
-thread_local!(static MEMORY_BYTES: Cell<usize> = const { Cell::new(usize::MAX) });
-
-/// Runs `work` with limits under which showing or comparing objects takes at most about `bytes`.
-/// Beyond them, an object is [`Error::TooLarge`].
-pub fn with_memory<T>(bytes: u64, work: impl FnOnce() -> T) -> T {
-    let previous = MEMORY_BYTES.replace(usize::try_from(bytes).unwrap_or(usize::MAX));
-    let result = work();
-    MEMORY_BYTES.set(previous);
-    result
+/// Limits on decoding a value, and on showing or comparing its object. Beyond them, it is
+/// [`Error::TooLarge`]. The defaults are the highest.
+#[derive(Clone, Copy, Debug)]
+pub struct DecodeLimits {
+    pub(crate) items: usize,
+    pub(crate) text_bytes: usize,
 }
 
-pub(crate) fn max_items() -> usize {
-    MAX_ITEMS.min(MEMORY_BYTES.get() / ITEM_MEMORY_BYTES)
+impl Default for DecodeLimits {
+    fn default() -> Self {
+        Self { items: MAX_ITEMS, text_bytes: MAX_TEXT_BYTES }
+    }
 }
 
-pub(crate) fn max_text_bytes() -> usize {
-    MAX_TEXT_BYTES.min(MEMORY_BYTES.get() / TEXT_MEMORY_BYTES)
+impl DecodeLimits {
+    /// The limits under which showing or comparing objects takes at most about `bytes`.
+    pub fn for_memory(bytes: u64) -> Self {
+        let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
+        Self {
+            items: MAX_ITEMS.min(bytes / ITEM_MEMORY_BYTES),
+            text_bytes: MAX_TEXT_BYTES.min(bytes / TEXT_MEMORY_BYTES),
+        }
+    }
 }
 
 /// A value is from Kubernetes, but cannot be shown.
@@ -58,8 +64,8 @@ pub enum Error {
     /// It has more than 127 levels.
     #[error("nested more than {MAX_DEPTH} levels deep")]
     TooDeep,
-    /// It has over 4 MiB or about 260,000 items, or its text would have over 32 MiB. These limits
-    /// are lower within [`with_memory`].
+    /// It has over 4 MiB or about 260,000 items, or its text would have over 32 MiB.
+    /// [`DecodeLimits::for_memory`] has lower limits.
     #[error("too large to decode")]
     TooLarge,
 }
@@ -74,13 +80,14 @@ impl Error {
 #[derive(Clone, Copy)]
 pub(crate) struct Depth<'a> {
     pub(crate) level: usize,
+    pub(crate) limits: DecodeLimits,
     left: &'a Cell<usize>,
 }
 
 impl Depth<'_> {
     /// Runs `decode` for one value.
-    pub(crate) fn top<T>(decode: impl FnOnce(Depth<'_>) -> T) -> T {
-        decode(Depth { level: 0, left: &Cell::new(max_items()) })
+    pub(crate) fn top<T>(limits: DecodeLimits, decode: impl FnOnce(Depth<'_>) -> T) -> T {
+        decode(Depth { level: 0, limits, left: &Cell::new(limits.items) })
     }
 
     /// Counts an object or list, and returns the depth of its children.

@@ -2,7 +2,8 @@
 //!
 //! The first bytes of a value select the format, never its key: one resource can hold protobuf,
 //! JSON and CBOR. [`decode`] turns each into the JSON that the API returns for the stored version.
-//! [`decode_at`] also decides whether a key holds an object at all.
+//! [`decode_at`] also decides whether a key holds an object at all. A server, whose memory is
+//! limited, calls the same methods of [`DecodeLimits`] instead.
 //!
 //! ```
 //! use quorate_kubernetes::{View, decode};
@@ -45,11 +46,11 @@ pub use apply::{
     compare_cluster,
 };
 pub use difference::Change;
-pub use error::{Error, with_memory};
+pub use error::{DecodeLimits, Error};
 pub use key::{DEFAULT_ROOT, ObjectKey};
 pub use labels::{InvalidSelector, LabelSelector};
 pub use manifest::{Manifest, Omission};
 pub use object::{Object, View, decode, is_object};
 pub use resource::Resource;
-pub use stored::{decode_at, is_object_at};
+pub use stored::decode_at;
 pub use summary::Summary;

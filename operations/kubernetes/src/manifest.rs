@@ -143,7 +143,7 @@ impl Object {
                 have changed"
             )
         }));
-        let yaml = yaml::document(&object)?;
+        let yaml = yaml::document(&object, self.max_text_bytes)?;
         if object.to_string().len() > MAX_APPLIED_BYTES {
             warnings.push("it is too large for a plain `kubectl apply`: add --server-side".into());
         }

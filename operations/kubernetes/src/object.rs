@@ -3,7 +3,7 @@
 use serde_json::{Map, Value};
 
 use crate::difference::{self, Change};
-use crate::error::{Depth, Error, MAX_VALUE_BYTES};
+use crate::error::{DecodeLimits, Depth, Error, MAX_VALUE_BYTES};
 use crate::{cbor, protobuf, yaml};
 
 pub(crate) const PROTOBUF: &[u8] = b"k8s\0";
@@ -33,6 +33,8 @@ pub struct Object {
     /// A JSON object, whose `apiVersion` and `kind` are strings.
     pub(crate) fields: Value,
     pub(crate) is_protobuf: bool,
+    /// The limit on its YAML and on its changes, from the [`DecodeLimits`] that have decoded it.
+    pub(crate) max_text_bytes: usize,
 }
 
 /// Decodes a value that is expected to be an object; `None` if it has another form. For the value
@@ -41,24 +43,31 @@ pub struct Object {
 /// # Errors
 /// If the value is encrypted, damaged or beyond a limit.
 pub fn decode(value: &[u8]) -> Option<Result<Object, Error>> {
-    if let Some(header) = value.strip_prefix(ENCRYPTED) {
-        return Some(Err(encrypted(header)));
-    }
-    let decoded = if value.len() > MAX_VALUE_BYTES {
-        Err(Error::TooLarge)
-    } else if let Some(envelope) = value.strip_prefix(PROTOBUF) {
-        return Some(protobuf::decode(envelope).map(|map| Object::new(map, true)));
-    } else if let Some(item) = value.strip_prefix(CBOR) {
-        cbor::decode(item)
-    } else if value.starts_with(b"{") {
-        json(value)
-    } else {
-        return None;
-    };
-    match decoded {
-        Ok(Value::Object(map)) if has_kind(&map) => Some(Ok(Object::new(map, false))),
-        Ok(_) => None,
-        Err(error) => is_marked(value).then_some(Err(error)),
+    DecodeLimits::default().decode(value)
+}
+
+impl DecodeLimits {
+    /// [`decode`] within these limits.
+    pub fn decode(self, value: &[u8]) -> Option<Result<Object, Error>> {
+        if let Some(header) = value.strip_prefix(ENCRYPTED) {
+            return Some(Err(encrypted(header)));
+        }
+        let decoded = if value.len() > MAX_VALUE_BYTES {
+            Err(Error::TooLarge)
+        } else if let Some(envelope) = value.strip_prefix(PROTOBUF) {
+            return Some(protobuf::decode(envelope, self).map(|map| Object::new(map, true, self)));
+        } else if let Some(item) = value.strip_prefix(CBOR) {
+            cbor::decode(item, self)
+        } else if value.starts_with(b"{") {
+            json(value, self)
+        } else {
+            return None;
+        };
+        match decoded {
+            Ok(Value::Object(map)) if has_kind(&map) => Some(Ok(Object::new(map, false, self))),
+            Ok(_) => None,
+            Err(error) => is_marked(value).then_some(Err(error)),
+        }
     }
 }
 
@@ -81,8 +90,8 @@ fn has_kind(map: &Map<String, Value>) -> bool {
     has_text("apiVersion") && has_text("kind")
 }
 
-fn json(value: &[u8]) -> Result<Value, Error> {
-    Depth::top(|depth| depth.count_json(value))?;
+fn json(value: &[u8], limits: DecodeLimits) -> Result<Value, Error> {
+    Depth::top(limits, |depth| depth.count_json(value))?;
     // serde_json has no error code for its limit.
     serde_json::from_slice(value).map_err(|error| match error.to_string() {
         reason if reason.starts_with("recursion limit") => Error::TooDeep,
@@ -97,8 +106,8 @@ fn encrypted(header: &[u8]) -> Error {
 }
 
 impl Object {
-    fn new(fields: Map<String, Value>, is_protobuf: bool) -> Self {
-        Self { fields: fields.into(), is_protobuf }
+    fn new(fields: Map<String, Value>, is_protobuf: bool, limits: DecodeLimits) -> Self {
+        Self { fields: fields.into(), is_protobuf, max_text_bytes: limits.text_bytes }
     }
 
     /// Returns the kind, such as `Deployment`.
@@ -122,7 +131,7 @@ impl Object {
         if let Some(Value::Object(metadata)) = object.get_mut("metadata") {
             metadata.insert("resourceVersion".into(), revision.to_string().into());
         }
-        yaml::document(&object)
+        yaml::document(&object, self.max_text_bytes)
     }
 
     /// Returns the fields that differ from an earlier version, ordered by name.
@@ -130,7 +139,9 @@ impl Object {
     /// # Errors
     /// [`Error::TooLarge`].
     pub fn changes_since(&self, before: &Self, view: View) -> Result<Vec<Change>, Error> {
-        difference::changes(&before.visible(view, None), &self.visible(view, Some(before)))
+        let old = before.visible(view, None);
+        let new = self.visible(view, Some(before));
+        difference::changes(&old, &new, self.max_text_bytes)
     }
 
     /// Returns what the view shows. Hidden values that differ from those in `before` say so.

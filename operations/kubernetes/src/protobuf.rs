@@ -5,21 +5,21 @@ use base64::engine::general_purpose::STANDARD;
 use chrono::{DateTime, SecondsFormat};
 use serde_json::{Map, Value, json};
 
-use crate::error::{Depth, Error, MAX_DEPTH};
+use crate::error::{DecodeLimits, Depth, Error, MAX_DEPTH};
 use crate::schema::{self, Field, Shape};
 use crate::wire::{self, Content, damaged};
 
 /// Decodes the envelope, which follows the magic bytes: apiVersion and kind, then the object.
-pub(crate) fn decode(envelope: &[u8]) -> Result<Map<String, Value>, Error> {
-    let envelope = wire::fields(envelope)?;
-    let names = wire::fields(bytes_of(&envelope, 1))?;
+pub(crate) fn decode(envelope: &[u8], limits: DecodeLimits) -> Result<Map<String, Value>, Error> {
+    let envelope = wire::fields(envelope, limits)?;
+    let names = wire::fields(bytes_of(&envelope, 1), limits)?;
     let api_version = text(bytes_of(&names, 1));
     let kind = text(bytes_of(&names, 2));
     if kind.is_empty() {
         return Err(damaged("it has no kind"));
     }
     let name = schema::message_name(&api_version, &kind);
-    let mut object = Depth::top(|depth| message(&name, bytes_of(&envelope, 2), depth))?;
+    let mut object = Depth::top(limits, |depth| message(&name, bytes_of(&envelope, 2), depth))?;
     object.insert("apiVersion".into(), api_version.into());
     object.insert("kind".into(), kind.into());
     Ok(object)
@@ -41,7 +41,7 @@ fn message(name: &str, bytes: &[u8], depth: Depth<'_>) -> Result<Map<String, Val
     let known = schema::fields(name);
     let depth = depth.descend()?;
     let mut object = Map::new();
-    for (number, content) in wire::fields(bytes)? {
+    for (number, content) in wire::fields(bytes, depth.limits)? {
         depth.count(1)?;
         let field = known.iter().find(|field| field.number == number);
         let is_added = field.map(|field| add(&mut object, field, content, depth));
@@ -103,7 +103,7 @@ fn add_entry(
     let Content::Bytes(entry) = content else {
         return Ok(false);
     };
-    let (key, content) = match wire::fields(entry)?[..] {
+    let (key, content) = match wire::fields(entry, depth.limits)?[..] {
         [(1, Content::Bytes(key)), (2, content)] => (key, content),
         [(1, Content::Bytes(key))] => (key, Content::Bytes(&[])),
         _ => return Ok(false),

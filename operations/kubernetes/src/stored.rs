@@ -3,9 +3,9 @@
 //! Any program may write JSON or CBOR with an `apiVersion` and a `kind`. So these formats count
 //! only where the API server stores them. Its protobuf and its ciphertexts count anywhere.
 
-use crate::error::Error;
+use crate::error::{DecodeLimits, Error};
 use crate::key::DEFAULT_ROOT;
-use crate::object::{ENCRYPTED, Object, PROTOBUF, decode};
+use crate::object::{ENCRYPTED, Object, PROTOBUF};
 
 /// Decodes the value of a key. Returns `None` if it is not a Kubernetes object.
 ///
@@ -18,22 +18,29 @@ use crate::object::{ENCRYPTED, Object, PROTOBUF, decode};
 /// ```
 ///
 /// # Errors
-/// As [`decode`].
+/// As [`crate::decode`].
 pub fn decode_at(key: &[u8], value: &[u8]) -> Option<Result<Object, Error>> {
-    let result = decode(value)?;
-    let path = key.strip_prefix(DEFAULT_ROOT.as_bytes());
-    let is_object = has_binary_prefix(value)
-        || path.is_some_and(|path| path.starts_with(b"/"))
-        || match &result {
-            Ok(object) => is_own_key(key, object),
-            Err(_) => may_be_own_key(key),
-        };
-    is_object.then_some(result)
+    DecodeLimits::default().decode_at(key, value)
 }
 
-/// Whether [`decode_at`] returns `Some`. It parses only JSON and CBOR.
-pub fn is_object_at(key: &[u8], value: &[u8]) -> bool {
-    has_binary_prefix(value) || decode_at(key, value).is_some()
+impl DecodeLimits {
+    /// [`decode_at`] within these limits.
+    pub fn decode_at(self, key: &[u8], value: &[u8]) -> Option<Result<Object, Error>> {
+        let result = self.decode(value)?;
+        let path = key.strip_prefix(DEFAULT_ROOT.as_bytes());
+        let is_object = has_binary_prefix(value)
+            || path.is_some_and(|path| path.starts_with(b"/"))
+            || match &result {
+                Ok(object) => is_own_key(key, object),
+                Err(_) => may_be_own_key(key),
+            };
+        is_object.then_some(result)
+    }
+
+    /// Whether [`Self::decode_at`] returns `Some`. It parses only JSON and CBOR.
+    pub fn is_object_at(self, key: &[u8], value: &[u8]) -> bool {
+        has_binary_prefix(value) || self.decode_at(key, value).is_some()
+    }
 }
 
 fn has_binary_prefix(value: &[u8]) -> bool {
@@ -100,7 +107,8 @@ mod tests {
             ("/other/x.io/cats/shop/a", &cat.as_bytes()[..40], true),
         ] {
             let text = value.escape_ascii();
-            assert_eq!(is_object_at(key.as_bytes(), value), expected, "{key} {text}");
+            let is_object = DecodeLimits::default().is_object_at(key.as_bytes(), value);
+            assert_eq!(is_object, expected, "{key} {text}");
             assert_eq!(decode_at(key.as_bytes(), value).is_some(), expected, "{key} {text}");
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! Source: protobuf's encoding guide. Kubernetes has no groups, so they count as damage.
 
-use crate::error::{Error, max_items};
+use crate::error::{DecodeLimits, Error};
 
 /// The content of one field.
 #[derive(Clone, Copy)]
@@ -14,10 +14,13 @@ pub(crate) enum Content<'a> {
 }
 
 /// Returns the numbers and contents of a message's fields, in their order.
-pub(crate) fn fields(mut rest: &[u8]) -> Result<Vec<(u64, Content<'_>)>, Error> {
+pub(crate) fn fields(
+    mut rest: &[u8],
+    limits: DecodeLimits,
+) -> Result<Vec<(u64, Content<'_>)>, Error> {
     let mut fields = Vec::new();
     while !rest.is_empty() {
-        if fields.len() >= max_items() {
+        if fields.len() >= limits.items {
             return Err(Error::TooLarge);
         }
         let tag = varint(&mut rest)?;

@@ -5,37 +5,37 @@
 
 use serde_json::Value;
 
-use crate::error::{Error, max_text_bytes};
+use crate::error::Error;
 
 /// A longer key must follow `? `, and parsers refuse it otherwise beyond 1,024 characters.
 const MAX_SIMPLE_KEY_BYTES: usize = 128;
 
-pub(crate) fn document(value: &Value) -> Result<String, Error> {
+pub(crate) fn document(value: &Value, max_bytes: usize) -> Result<String, Error> {
     let mut out = String::new();
-    write(&mut out, value, 0)?;
+    write(&mut out, value, 0, max_bytes)?;
     Ok(out)
 }
 
 /// Writes a value from the current column to the end of a line. Its further lines are indented.
-fn write(out: &mut String, value: &Value, indent: usize) -> Result<(), Error> {
+fn write(out: &mut String, value: &Value, indent: usize, max_bytes: usize) -> Result<(), Error> {
     match value {
         Value::Object(map) if !map.is_empty() => {
             for (key, value) in map {
-                begin_line(out, indent)?;
-                write_entry(out, &string(key), value, indent)?;
+                begin_line(out, indent, max_bytes)?;
+                write_entry(out, &string(key), value, indent, max_bytes)?;
             }
         }
         Value::Array(list) if !list.is_empty() => {
             for item in list {
-                begin_line(out, indent)?;
+                begin_line(out, indent, max_bytes)?;
                 *out += "- ";
-                write(out, item, indent + 2)?;
+                write(out, item, indent + 2, max_bytes)?;
             }
         }
         Value::String(text) if is_block(text) => {
             *out += if text.ends_with('\n') { "|\n" } else { "|-\n" };
             for line in text.lines() {
-                begin_line(out, if line.is_empty() { 0 } else { indent })?;
+                begin_line(out, if line.is_empty() { 0 } else { indent }, max_bytes)?;
                 out.extend([line, "\n"]);
             }
         }
@@ -44,10 +44,16 @@ fn write(out: &mut String, value: &Value, indent: usize) -> Result<(), Error> {
     Ok(())
 }
 
-fn write_entry(out: &mut String, key: &str, value: &Value, indent: usize) -> Result<(), Error> {
+fn write_entry(
+    out: &mut String,
+    key: &str,
+    value: &Value,
+    indent: usize,
+    max_bytes: usize,
+) -> Result<(), Error> {
     if key.len() > MAX_SIMPLE_KEY_BYTES {
         out.extend(["? ", key, "\n"]);
-        begin_line(out, indent)?;
+        begin_line(out, indent, max_bytes)?;
     } else {
         *out += key;
     }
@@ -57,12 +63,12 @@ fn write_entry(out: &mut String, key: &str, value: &Value, indent: usize) -> Res
         _ => (": ", indent + 2),
     };
     *out += separator;
-    write(out, value, indent)
+    write(out, value, indent, max_bytes)
 }
 
 /// Indents, unless the line has begun with the dash of a list.
-fn begin_line(out: &mut String, indent: usize) -> Result<(), Error> {
-    if out.len() > max_text_bytes() {
+fn begin_line(out: &mut String, indent: usize, max_bytes: usize) -> Result<(), Error> {
+    if out.len() > max_bytes {
         return Err(Error::TooLarge);
     }
     if out.ends_with('\n') {

@@ -1,6 +1,6 @@
 //! Formats, limits and differences. The interop tests compare every kind with a real API server.
 
-use quorate_kubernetes::{Error, Object, Omission, Summary, View, decode, is_object};
+use quorate_kubernetes::{DecodeLimits, Error, Object, Omission, Summary, View, decode, is_object};
 use serde_json::{Value, json};
 
 fn varint(mut value: usize) -> Vec<u8> {
@@ -476,4 +476,17 @@ fn a_custom_resource_keeps_a_status_that_is_no_subresource() {
         object.manifest(false).unwrap().yaml.contains("status")
     };
     assert!(has_status(Value::Null) && !has_status("status".into()));
+}
+
+/// DECODE-1
+#[test]
+fn less_memory_lowers_the_limits_of_decoding_and_of_showing_an_object() {
+    let limits = DecodeLimits::for_memory(24_000);
+    let many_fields = protobuf("v1", "W", &[8, 0].repeat(100));
+    assert_eq!(limits.decode(&many_fields).unwrap().unwrap_err(), Error::TooLarge);
+    assert!(decode(&many_fields).unwrap().is_ok());
+    let value = json!({"apiVersion": "v1", "kind": "W", "a": "x".repeat(3_000)}).to_string();
+    let object = limits.decode(value.as_bytes()).unwrap().unwrap();
+    assert_eq!(object.yaml(1, View::default()), Err(Error::TooLarge));
+    assert!(yaml(value.as_bytes()).is_ok());
 }

@@ -137,10 +137,19 @@ impl InspectApi<'_> {
                 .read_in_turn(self.memory, read)
                 .await
                 .map_err(status::read)?;
-            (has_more, deletions) =
-                self.run_decoder(move || (deletions.add(batch), deletions)).await?;
+            (has_more, deletions) = self
+                .run_decoder(move |limits| {
+                    deletions.limit_decoding(limits);
+                    (deletions.add(batch), deletions)
+                })
+                .await?;
         }
-        let response = self.run_decoder(move || deletions.finish(&[])).await?;
+        let response = self
+            .run_decoder(move |limits| {
+                deletions.limit_decoding(limits);
+                deletions.finish(&[])
+            })
+            .await?;
         Ok(framed(&DeletionsResponse {
             header: Some(self.api.header(revision)),
             is_stale,
@@ -170,7 +179,7 @@ impl InspectApi<'_> {
             in_store = Some(revision);
         }
         let is_compacted = at.is_some() && in_store.is_none();
-        let (recovery, revision, report) = match (at, access) {
+        let (mut recovery, revision, report) = match (at, access) {
             // The store cannot supply the rest, so the backup must be read completely.
             (Some(at), Some(access)) if is_compacted => {
                 let read = access.run(self.memory, "recover", move |mut backup| {
@@ -195,7 +204,12 @@ impl InspectApi<'_> {
                 (recovery, revision, report)
             }
         };
-        let response = self.run_decoder(move || recovery.finish()).await?;
+        let response = self
+            .run_decoder(move |limits| {
+                recovery.limit_decoding(limits);
+                recovery.finish()
+            })
+            .await?;
         Ok(framed(&RecoverResponse {
             header: Some(self.api.header(revision)),
             is_stale,
@@ -222,8 +236,12 @@ impl InspectApi<'_> {
                 |store: &Store, values: &dyn Values| recovery.read(Source::of(store, values));
             let batch = pinned.read_in_turn(self.memory, read).await.map_err(unreadable)?;
             let has_more;
-            (has_more, recovery) =
-                self.run_decoder(move || (recovery.add(batch), recovery)).await?;
+            (has_more, recovery) = self
+                .run_decoder(move |limits| {
+                    recovery.limit_decoding(limits);
+                    (recovery.add(batch), recovery)
+                })
+                .await?;
             if !has_more.map_err(too_large)? {
                 break;
             }

@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use quorate_api::grpc::framed;
-use quorate_kubernetes::{Change, Error, Object, View, decode, decode_at};
+use quorate_kubernetes::{Change, DecodeLimits, Error, Object, View};
 use quorate_proto::inspect::{DecodeRequest, DecodeResponse, FieldDifference};
 use tonic::Status;
 
@@ -16,15 +16,15 @@ const MAX_TEXT_BYTES: usize = 1 << 20;
 impl InspectApi<'_> {
     /// Answers `Decode`.
     pub(crate) async fn decode(&self, request: DecodeRequest) -> Result<Bytes, Status> {
-        let response = self.run_decoder(move || respond(&request)).await?;
+        let response = self.run_decoder(move |limits| respond(&request, limits)).await?;
         Ok(framed(&DecodeResponse { header: self.api.latest_header(), ..response }))
     }
 }
 
-fn respond(request: &DecodeRequest) -> DecodeResponse {
+fn respond(request: &DecodeRequest, limits: DecodeLimits) -> DecodeResponse {
     let view = View { secrets: request.show_secrets, managed_fields: request.show_managed_fields };
-    let object = decode_value(request, &request.value);
-    let previous = decode_value(request, &request.previous);
+    let object = decode_value(request, &request.value, limits);
+    let previous = decode_value(request, &request.previous, limits);
     let mut objects = object.iter().chain(&previous).flatten();
     let mut response = DecodeResponse {
         is_object: object.is_some(),
@@ -53,8 +53,16 @@ fn respond(request: &DecodeRequest) -> DecodeResponse {
     response
 }
 
-fn decode_value(request: &DecodeRequest, value: &[u8]) -> Option<Result<Object, Error>> {
-    if request.key.is_empty() { decode(value) } else { decode_at(&request.key, value) }
+fn decode_value(
+    request: &DecodeRequest,
+    value: &[u8],
+    limits: DecodeLimits,
+) -> Option<Result<Object, Error>> {
+    if request.key.is_empty() {
+        limits.decode(value)
+    } else {
+        limits.decode_at(&request.key, value)
+    }
 }
 
 /// Returns the changes that fit into a response, and whether others are left out.

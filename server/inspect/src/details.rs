@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use quorate_api::grpc::status;
 use quorate_history::time_of;
-use quorate_kubernetes::is_object_at;
+use quorate_kubernetes::DecodeLimits;
 use quorate_node::Pace;
 use quorate_proto::inspect::KeyDetails;
 use quorate_store::{Refusal, Requester, Store, ValueError, Values, prefetch};
@@ -77,8 +77,10 @@ impl InspectApi<'_> {
         };
         let step =
             self.api.node.reader().read_in_turn(self.memory, read).await.map_err(status::read)?;
-        let inspected = step.into_iter().map(move |(key, details)| shorten(&key, details, &text));
-        self.run_decoder(move || inspected.collect()).await
+        self.run_decoder(move |limits| {
+            step.into_iter().map(|(key, details)| shorten(&key, details, &text, limits)).collect()
+        })
+        .await
     }
 }
 
@@ -104,9 +106,9 @@ fn copy(store: &Store, values: &dyn Values, key: &[u8]) -> Result<KeyDetails, Va
 }
 
 /// Reduces the result of [`copy`] to the part around `text`, or else to its beginning.
-fn shorten(key: &[u8], mut details: KeyDetails, text: &str) -> Inspected {
+fn shorten(key: &[u8], mut details: KeyDetails, text: &str, limits: DecodeLimits) -> Inspected {
     let value = std::mem::take(&mut details.excerpt);
-    if is_object_at(key, &value) {
+    if limits.is_object_at(key, &value) {
         return Inspected { details: KeyDetails { is_object: true, ..details }, is_match: false };
     }
     let found = if text.is_empty() { None } else { find(&value, text) };

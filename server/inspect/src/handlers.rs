@@ -1,6 +1,7 @@
 //! The type to which the other modules add their handlers.
 
 use quorate_api::grpc::Api;
+use quorate_kubernetes::DecodeLimits;
 use quorate_net::memory::CallMemory;
 use tonic::Status;
 
@@ -17,15 +18,12 @@ pub(crate) struct InspectApi<'a> {
 }
 
 impl InspectApi<'_> {
-    /// Runs work that decodes objects on the decoder's thread, within the memory that it gets
-    /// there.
+    /// Runs work that decodes objects on the decoder's thread, with the limits for the memory
+    /// that it gets there.
     pub(crate) async fn run_decoder<T: Send + 'static>(
         &self,
-        work: impl FnOnce() -> T + Send + 'static,
+        work: impl FnOnce(DecodeLimits) -> T + Send + 'static,
     ) -> Result<T, Status> {
-        self.api
-            .decoder()
-            .run(self.memory, |bytes| quorate_kubernetes::with_memory(bytes, work))
-            .await
+        self.api.decoder().run(self.memory, |bytes| work(DecodeLimits::for_memory(bytes))).await
     }
 }

@@ -74,8 +74,12 @@ impl InspectApi<'_> {
                 .read_in_turn(self.memory, read)
                 .await
                 .map_err(status::read)?;
-            (has_more, revisions) =
-                self.run_decoder(move || (revisions.add(batch), revisions)).await?;
+            (has_more, revisions) = self
+                .run_decoder(move |limits| {
+                    revisions.limit_decoding(limits);
+                    (revisions.add(batch), revisions)
+                })
+                .await?;
         }
         Ok(revisions)
     }

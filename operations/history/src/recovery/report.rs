@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_kubernetes::{Blueprint, Error, Object, ObjectKey, Omission, decode};
+use quorate_kubernetes::{Blueprint, Error, Object, ObjectKey, Omission};
 use quorate_proto::inspect::{Gap, RecoverResponse, RecoveryNote};
 use quorate_proto::time::rfc3339;
 use quorate_store::Revision;
@@ -181,7 +181,7 @@ impl Recovery {
         let selected = self.candidates.iter().filter(|(_, candidate)| candidate.is_selected);
         let notes = selected.filter_map(|(key, candidate)| {
             self.selection.parse(key)?.name.strip_prefix("sh.helm.release.")?;
-            let record = decode(candidate.value.as_ref()?)?.ok()?;
+            let record = self.object(candidate.value.as_ref()?)?;
             let (namespace, name) = record.helm_release()?;
             if self.selection.query.release.is_some() {
                 return record.is_uninstalled().then(|| note(key, BEGAN_EARLIER, true));
@@ -375,7 +375,7 @@ impl Recovery {
             notes.push(note(key, text, false));
             return None;
         }
-        let object = match decode(value) {
+        let object = match self.decode_limits.decode(value) {
             Some(Ok(object)) => object,
             Some(Err(error)) => {
                 notes.push(note_on_omission(key, &error.into()));

@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use quorate_history::{Difference, UndoneObjects};
-use quorate_kubernetes::is_object_at;
+use quorate_kubernetes::DecodeLimits;
 use quorate_proto::inspect::{KeyDifference, UndoRequest, UndoResponse, Version};
 use quorate_store::codec::{Read, Wire as _};
 use quorate_store::command::Blob;
@@ -72,6 +72,8 @@ pub(super) struct Limits {
     pub(super) preview_keys: usize,
     /// `--max-request-bytes`.
     pub(super) request_bytes: usize,
+    /// Only decoding shows whether a JSON value is an object.
+    pub(super) decoding: DecodeLimits,
 }
 
 /// The size of some writes.
@@ -322,7 +324,8 @@ impl PlanWriter {
 
     /// Counts a Kubernetes object, or leaves it out of a bulk write.
     fn note_object(&mut self, details: &mut KeyDifference) {
-        let has_object = |version: &Version| is_object_at(&details.key, &version.value);
+        let limits = self.limits.decoding;
+        let has_object = |version: &Version| limits.is_object_at(&details.key, &version.value);
         let was_object = details.before.as_ref().is_some_and(has_object);
         if !was_object && !details.now.as_ref().is_some_and(has_object) {
             return;

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use quorate_api::grpc::status;
 use quorate_backup::{BackupError, RecoveryTarget};
 use quorate_history::{CompactedWrites, Difference, Moment, RevertedWrites, TargetKey, UndoRules};
-use quorate_kubernetes::with_memory;
+use quorate_kubernetes::DecodeLimits;
 use quorate_net::memory::CallMemory;
 use quorate_node::{Pace, Pinned, Reader};
 use quorate_proto::inspect::{KeyDifference, UndoResponse};
@@ -166,7 +166,11 @@ impl Planner {
         }
         let compacted = self.compacted_writes(&keys, rules, &now, backup.as_deref_mut())?;
         summary.backup_problems = backup.map_or(Vec::new(), |backup| backup.problems.clone());
-        let limits = Limits { preview_keys: self.limit, request_bytes: self.max_request_bytes };
+        let limits = Limits {
+            preview_keys: self.limit,
+            request_bytes: self.max_request_bytes,
+            decoding: DecodeLimits::for_memory(self.memory_bytes),
+        };
         let mut writer = PlanWriter::new(
             self.scope.clone(),
             self.start.clone(),
@@ -178,10 +182,7 @@ impl Planner {
         while !rest.is_empty() {
             let targets = self.targets(earlier, rest)?;
             let (step, later) = rest.split_at(targets.len());
-            // Only decoding shows whether a JSON value is an object.
-            with_memory(self.memory_bytes, || {
-                self.compare(&now, rules, &compacted, step, &targets, &mut writer)
-            })?;
+            self.compare(&now, rules, &compacted, step, &targets, &mut writer)?;
             rest = later;
         }
         if let Some(earlier) = earlier {
