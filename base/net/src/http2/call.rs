@@ -85,8 +85,14 @@ pub(super) type ResponseFuture<'a> = Pin<Box<dyn Future<Output = Encoded<'a>> + 
 pub(super) enum Encoded<'a> {
     /// A gRPC message in its frame, which is the whole response. It was handed over already.
     Message(Bytes),
-    /// A header block, and a body if there is one.
-    Head(Vec<u8>, Option<Box<Sending<'a>>>),
+    /// Any other response.
+    Head {
+        block: Vec<u8>,
+        /// Even without a body, it keeps the call's memory until the call is removed: the block
+        /// of an error may quote a long request.
+        sending: Box<Sending<'a>>,
+        has_body: bool,
+    },
 }
 
 impl<'a> Encoded<'a> {
@@ -98,10 +104,8 @@ impl<'a> Encoded<'a> {
         is_head: bool,
     ) -> Self {
         let (parts, body) = response.into_parts();
-        let head = convert::head(&parts, body.size_hint().exact(), is_grpc);
-        if is_head || body.is_end_stream() {
-            return Self::Head(head, None);
-        }
+        let block = convert::head(&parts, body.size_hint().exact(), is_grpc);
+        let has_body = !is_head && !body.is_end_stream();
         let sending = Sending {
             body,
             memory,
@@ -109,7 +113,7 @@ impl<'a> Encoded<'a> {
             is_continuous: parts.extensions.get::<Continuous>().is_some(),
             has_begun: false,
         };
-        Self::Head(head, Some(Box::new(sending)))
+        Self::Head { block, sending: Box::new(sending), has_body }
     }
 
     /// The work of a call that has failed without a handler.
@@ -174,17 +178,17 @@ impl<'a> Call<'a> {
                     http2.respond(stream, GRPC_HEAD, message, Bytes::from_static(GRPC_OK));
                     return Poll::Ready(());
                 }
-                Poll::Ready(Encoded::Head(head, body)) => {
-                    http2.head(stream, &head, body.is_none());
-                    let Some(sending) = body else {
-                        return Poll::Ready(());
-                    };
+                Poll::Ready(Encoded::Head { block, sending, has_body }) => {
+                    http2.head(stream, &block, !has_body);
                     // A watch may never end, so it must not hold the oldest call's exemption
                     // (CALLS-2).
-                    if sending.is_continuous {
+                    if has_body && sending.is_continuous {
                         http2.set_uncounted(stream);
                     }
                     self.work = Work::Sending(sending);
+                    if !has_body {
+                        return Poll::Ready(());
+                    }
                 }
             }
         }
