@@ -60,10 +60,10 @@ impl InspectApi<'_> {
         let turn = TURN.acquire().await;
         let node = self.api.node.clone();
         let ancestry = node.backups().ancestry().await;
-        if request.verify {
-            let state_bytes = self.api.view(Store::memory_bytes).await;
-            self.memory.reserve(state_bytes).await.map_err(status::no_memory)?;
-        }
+        let state_bytes = if request.verify { self.api.view(Store::memory_bytes).await } else { 0 };
+        // The memory limit has room for a second state, but one user's share does not.
+        let trial_state = self.memory.client().reserve_beyond_share(state_bytes).await;
+        let trial_state = trial_state.map_err(status::no_memory)?;
         let reservations = self.memory.keep();
         let reserve = object_memory(self.memory);
         let (sender, receiver) = tokio::sync::oneshot::channel();
@@ -72,7 +72,7 @@ impl InspectApi<'_> {
             // The client may have disconnected.
             let _ = sender.send(read(&node, &config.location, &ancestry, request, reserve));
             // The thread holds these, because it keeps running if the call is canceled.
-            drop((turn, reservations));
+            drop((turn, reservations, trial_state));
         });
         let response = receiver.await;
         let response = response.map_err(|_| Status::internal("the backup thread panicked"))?;

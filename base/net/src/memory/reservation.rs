@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use quorate_memory::{HoldId, Ledger, Purpose, Refusal, SharedBuffer};
+use quorate_memory::{HoldId, Ledger, Owner, Purpose, Refusal, SharedBuffer};
 
 use super::ALLOWANCE_BYTES;
 use crate::open::OpenConnection;
@@ -255,6 +255,22 @@ impl Client {
         }
         reservation.note_size(bytes);
         Ok(reservation)
+    }
+
+    /// Waits in turn for `bytes` of the whole pool, which do not count for the client's user. Only
+    /// for work that needs the root role, and that runs once at a time.
+    ///
+    /// # Errors
+    /// As [`super::CallMemory::reserve`].
+    pub async fn reserve_beyond_share(&self, bytes: u64) -> Result<Reservation, Refusal> {
+        let mut reservation = self.reservation(Purpose::Work);
+        if bytes <= ALLOWANCE_BYTES {
+            return Ok(reservation);
+        }
+        if let Some(connection) = &self.0 {
+            reservation.hold = Some(connection.pool.open(connection, Owner::Anyone, Purpose::Work));
+        }
+        reservation.wait(bytes, 0).await
     }
 
     /// Blocks this thread until it is the client's turn for `bytes`.
