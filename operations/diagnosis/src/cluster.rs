@@ -8,6 +8,9 @@ use quorate_store::{Revision, Store};
 
 use crate::finding::Check;
 
+/// Maximum number of lease ids in a finding.
+const MAX_LEASE_IDS: usize = 20;
+
 /// How findings refer to members.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Names {
@@ -39,8 +42,22 @@ pub(crate) struct StoreFacts {
     pub(crate) is_open_to_guests: bool,
     /// The migration for which the store rejects writes.
     pub(crate) mirror: Option<Mirror>,
-    pub(crate) paused_leases: Vec<i64>,
+    pub(crate) paused_leases: PausedLeases,
     pub(crate) paused_ttls: usize,
+}
+
+/// The leases that a migration has copied, and that do not expire yet.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct PausedLeases {
+    pub(crate) count: usize,
+    pub(crate) first_ids: Vec<i64>,
+}
+
+impl PausedLeases {
+    pub(crate) fn of(mut ids: impl Iterator<Item = i64>) -> Self {
+        let first_ids: Vec<_> = ids.by_ref().take(MAX_LEASE_IDS).collect();
+        Self { count: first_ids.len() + ids.count(), first_ids }
+    }
 }
 
 impl StoreFacts {
@@ -57,7 +74,7 @@ impl StoreFacts {
         };
         // Other stores need not visit their leases.
         if store.last_mirror().is_some() {
-            facts.paused_leases = store.paused_leases().collect();
+            facts.paused_leases = PausedLeases::of(store.paused_leases());
             facts.paused_ttls = store.paused_ttls();
         }
         facts

@@ -332,7 +332,9 @@ const SETTINGS: &[Case] = &[
     ("a migration is copying", |site| site.begin_migration(Revision::FIRST.next(), false)),
     ("a migration waits for its cut-over", |site| site.begin_migration(Revision::FIRST, false)),
     ("a migration goes back", |site| site.begin_migration(Revision::FIRST, true)),
-    ("leases are paused", |site| site.store.paused_leases = vec![1]),
+    ("leases are paused", |site| {
+        site.store.paused_leases = crate::cluster::PausedLeases::of(1..=1)
+    }),
     ("TTLs are paused", |site| site.store.paused_ttls = 2),
 ];
 

@@ -4,11 +4,8 @@ use quorate_proto::inspect::{Finding, Severity};
 use quorate_store::Revision;
 use quorate_store::mirror::Mirror;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, PausedLeases};
 use crate::finding::Check;
-
-/// Maximum number of lease ids in a finding.
-const MAX_IDS: usize = 20;
 
 const PAUSED_ADVICE: &str = "their holders may still be renewing them in etcd: once all clients \
     have switched, run `quorate migrate --confirm-switch`";
@@ -21,7 +18,7 @@ pub(super) fn check(cluster: &Cluster<'_>) -> Vec<Finding> {
         return vec![rejects_writes(mirror, store.revision)];
     }
     let mut findings = Vec::new();
-    if !store.paused_leases.is_empty() {
+    if store.paused_leases.count > 0 {
         findings.push(paused_leases(&store.paused_leases));
     }
     if store.paused_ttls > 0 {
@@ -53,11 +50,11 @@ fn rejects_writes(mirror: &Mirror, revision: Revision) -> Finding {
     Check::Migration.finding(Severity::Outage, problem, action)
 }
 
-fn paused_leases(leases: &[i64]) -> Finding {
-    let count = leases.len();
-    let mut ids: Vec<_> = leases.iter().take(MAX_IDS).map(|id| format!("{id:016x}")).collect();
-    if count > MAX_IDS {
-        ids.push(format!("and {} more", count - MAX_IDS));
+fn paused_leases(leases: &PausedLeases) -> Finding {
+    let count = leases.count;
+    let mut ids: Vec<_> = leases.first_ids.iter().map(|id| format!("{id:016x}")).collect();
+    if count > ids.len() {
+        ids.push(format!("and {} more", count - ids.len()));
     }
     let ids = ids.join(", ");
     let problem = format!("{count} leases from etcd are paused and will not expire: {ids}");
@@ -70,7 +67,7 @@ mod tests {
 
     #[test]
     fn two_thousand_paused_leases_are_counted_but_not_all_listed() {
-        let leases: Vec<_> = (1..=2_000).collect();
+        let leases = PausedLeases::of(1..=2_000);
         let problem = paused_leases(&leases).problem;
         assert!(problem.starts_with("2000 leases "), "{problem}");
         assert!(problem.ends_with("0014, and 1980 more"), "{problem}");

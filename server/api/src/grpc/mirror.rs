@@ -18,6 +18,8 @@ use quorate_auth::Caller;
 
 /// Time that a batch waits for the one before it.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The memory of a lease in a status, with its encoding, in bytes.
+const LEASE_BYTES: u64 = 128;
 
 /// The handlers of the Mirror service.
 pub(super) struct MirrorApi<'a> {
@@ -44,6 +46,10 @@ impl MirrorApi<'_> {
             MirrorMethod::SetUsers => Ok(convert::users(decode(message)?)),
             MirrorMethod::Status => {
                 let StatusRequest { with_leases } = decode(message)?;
+                if with_leases {
+                    let count = self.api.view(|store| store.leases().len()).await as u64;
+                    self.memory.reserve(LEASE_BYTES * count).await.map_err(status::no_memory)?;
+                }
                 let linearized = self.api.linearize().await?;
                 let status = linearized.view(|store| self.mirror_status(store, with_leases));
                 return status.await.map_err(status::unavailable);

@@ -34,6 +34,8 @@ const BUFFERED_BLOBS: usize = 4;
 /// The approximate memory of a snapshot, and that for each version of a key, in bytes.
 const BUFFER_BYTES: u64 = 1 << 20;
 const VERSION_BYTES: u64 = 32;
+/// The same for each v2 TTL, which becomes a lease.
+const TTL_BYTES: u64 = 40;
 /// A snapshot is aborted if its client reads nothing for this long.
 const STALL_LIMIT: Duration = Duration::from_secs(60);
 /// Time limit of a snapshot: this, plus its size divided by `MIN_BYTES_PER_SECOND`.
@@ -58,7 +60,8 @@ pub(super) async fn stream(
     let version_count = api.view(Store::version_count).await as u64;
     // A key and its value are copied into a row, and that into a page.
     let row_bytes = 3 * api.node.config().max_request_bytes;
-    let bytes = BUFFER_BYTES + row_bytes + VERSION_BYTES * version_count;
+    let ttl_count = api.view(Store::deadline_count).await as u64;
+    let bytes = BUFFER_BYTES + row_bytes + VERSION_BYTES * version_count + TTL_BYTES * ttl_count;
     let reservation = match memory.reserve_apart(bytes).await.map_err(status::no_memory) {
         Ok(reservation) => reservation,
         Err(status) => {
