@@ -23,7 +23,7 @@ mod checks;
 mod plan;
 mod server;
 
-pub use blueprint::Blueprint;
+pub use blueprint::{Blueprint, StoredSize};
 pub use checks::{ClusterMatch, SYSTEM_NAMESPACE, compare_cluster};
 pub use plan::Plan;
 pub use server::{ApiError, ApiErrorKind, ApiRequest, ApiServer};

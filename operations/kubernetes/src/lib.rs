@@ -43,7 +43,7 @@ mod yaml;
 
 pub use apply::{
     ApiError, ApiErrorKind, ApiRequest, ApiServer, Blueprint, ClusterMatch, Plan, SYSTEM_NAMESPACE,
-    compare_cluster,
+    StoredSize, compare_cluster,
 };
 pub use difference::Change;
 pub use error::{DecodeLimits, Error};

@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use quorate_kubernetes::{
     ApiError, ApiErrorKind, ApiRequest, ApiServer, Blueprint, ClusterMatch, LabelSelector, Object,
-    ObjectKey, Plan, Resource, compare_cluster, decode,
+    ObjectKey, Plan, Resource, StoredSize, compare_cluster, decode,
 };
 use serde_json::{Value, json};
+
+const SIZE: StoredSize = StoredSize { quota_bytes: 1_000, memory_bytes: 100 };
 
 const NAMESPACE: &str = "/api/v1/namespaces/shop";
 const SECRET: &str = "/api/v1/namespaces/shop/secrets/a";
@@ -116,7 +118,17 @@ fn blueprint([resource, version, kind]: [&str; 3]) -> Blueprint {
         _ => {}
     }
     let key = ObjectKey { group: None, resource, namespace, name };
-    Blueprint::new(key, object(&fields)).expect("all fields are known")
+    Blueprint::new(key, object(&fields), SIZE).expect("all fields are known")
+}
+
+#[test]
+fn only_missing_objects_need_space() {
+    let mut server = Server::default();
+    let count = SHOP.len() as u64;
+    let size = StoredSize { quota_bytes: 1_000 * count, memory_bytes: 100 * count };
+    assert_eq!(server.plan().unwrap().size(), size);
+    server.recover().unwrap();
+    assert_eq!(server.plan().unwrap().size(), StoredSize::default());
 }
 
 /// RECREATE-3.
@@ -213,7 +225,7 @@ fn a_stateful_set_without_its_claim_is_counted() {
     let key = ObjectKey::parse("/registry", b"/registry/statefulsets/shop/a").unwrap();
     let mut server = Server::default();
     for expected in [1, 0] {
-        let objects = vec![blueprint(SHOP[0]), Blueprint::new(key, object(&set)).unwrap()];
+        let objects = vec![blueprint(SHOP[0]), Blueprint::new(key, object(&set), SIZE).unwrap()];
         assert_eq!(Plan::new(objects, &mut server).unwrap().sets_without_data(), expected);
         server.objects.insert(format!("{NAMESPACE}/persistentvolumeclaims/data-a-0"), json!({}));
     }
@@ -227,7 +239,8 @@ fn a_job_that_expires_at_once_does_not_fail_the_recovery() {
         "status": {"conditions": [{"type": "Complete", "status": "True"}]},
     }));
     let key = ObjectKey::parse("/registry", b"/registry/jobs/shop/a").unwrap();
-    let objects = vec![blueprint(SHOP[0]), Blueprint::new(key, job).unwrap(), blueprint(SHOP[6])];
+    let objects =
+        vec![blueprint(SHOP[0]), Blueprint::new(key, job, SIZE).unwrap(), blueprint(SHOP[6])];
     let (mut server, mut lines) = (Server::default(), String::new());
     let mut plan = Plan::new(objects, &mut server).unwrap();
     plan.execute(&mut server, &mut |line| lines += &line).unwrap();

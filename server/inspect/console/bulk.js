@@ -49,6 +49,13 @@ async function* loadPreview({ path, requests }, signal) {
   };
 }
 
+/** What the parts after this one need. The member writes nothing unless that fits, too. */
+function laterSpace({ parts }, part) {
+  const spaces = parts.slice(part + 1).map((later) => later.needed_space ?? {});
+  if (!spaces.length) return undefined;
+  return { quota_bytes: String(sum(spaces, "quota_bytes")), memory_bytes: String(sum(spaces, "memory_bytes")) };
+}
+
 /**
  * Writes the rest of what the preview has shown, and yields the progress after each transaction.
  * `choice` has the field `keep_newer` or `overwrite` of the request, or neither.
@@ -59,7 +66,8 @@ async function* write({ path, requests }, preview, choice, start) {
     const { needs_steps: inSteps } = preview.parts[progress.part];
     // All parts name the first one's revision, so that they can be reverted together.
     const step = { shown_revision: preview.revision, in_steps: inSteps, next_key: progress.nextKey };
-    const response = await call(path, { ...requests[progress.part], ...choice, ...step, limit: 1 });
+    const request = { ...requests[progress.part], later_space: laterSpace(preview, progress.part) };
+    const response = await call(path, { ...request, ...choice, ...step, limit: 1 });
     const part = response.next_key ? progress.part : progress.part + 1;
     progress = {
       restored: sum([progress, response], "restored"),

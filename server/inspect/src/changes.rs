@@ -214,6 +214,7 @@ impl InspectApi<'_> {
             header: Some(self.api.header(revision)),
             is_stale,
             backup: report,
+            free_space: Some(self.free_space(0).await),
             ..response.map_err(too_large)?
         }))
     }

@@ -13,6 +13,8 @@
 //! UNDO-3: an object of Kubernetes is written or deleted only with `bypass_kubernetes`.
 //! UNDO-5: nothing is written until the whole plan has been read and checked. So a gap in the
 //!     backup, a conflict or a missing permission never causes a partial undo.
+//! UNDO-12: a step is written only if it and all later ones fit into the quota, and into the memory
+//!     of each voter that this member knows.
 //!
 //! Source: docs/decisions/027-undo.md.
 
@@ -22,6 +24,7 @@ mod planner;
 mod revert;
 mod scope;
 mod snapshot;
+mod space;
 mod step;
 
 use std::sync::Arc;
@@ -34,7 +37,7 @@ use quorate_api::grpc::{framed, status};
 use quorate_net::memory::Client;
 use quorate_proto::Reason;
 use quorate_proto::etcdserverpb::ResponseHeader;
-use quorate_proto::inspect::{BulkWriteRequest, UndoRequest, UndoResponse};
+use quorate_proto::inspect::{BulkWriteRequest, Space, UndoRequest, UndoResponse};
 use quorate_proto::list::limit;
 use quorate_proto::size::size;
 use quorate_store::command::{Op, UNDO_ID_FORMAT};
@@ -62,7 +65,7 @@ impl InspectApi<'_> {
             return Err(Status::invalid_argument("set either `overwrite` or `keep_newer`"));
         }
         let scope = Scope::of_undo(requester, &request)?;
-        Ok(framed(&self.preview_or_write(scope, &request).await?))
+        Ok(framed(&self.preview_or_write(scope, &request, Space::default()).await?))
     }
 
     /// Answers `BulkWrite`.
@@ -77,16 +80,18 @@ impl InspectApi<'_> {
             return Err(Reason::RequestTooLarge.attach(Status::invalid_argument(reason)));
         }
         let scope = Scope::of_bulk_write(requester, &request)?;
+        let later_space = request.later_space.unwrap_or_default();
         let BulkWriteRequest { limit, in_steps, next_key, keep_newer, .. } = request;
         let options =
             UndoRequest { limit, in_steps, next_key, keep_newer, ..UndoRequest::default() };
-        Ok(framed(&self.preview_or_write(scope, &options).await?))
+        Ok(framed(&self.preview_or_write(scope, &options, later_space).await?))
     }
 
     async fn preview_or_write(
         &self,
         mut scope: Scope,
         options: &UndoRequest,
+        later_space: Space,
     ) -> Result<UndoResponse, Status> {
         self.api.linearize().await?;
         scope.has_operation_id = self.api.node.reader().format().await >= UNDO_ID_FORMAT;
@@ -113,8 +118,10 @@ impl InspectApi<'_> {
         if needs_steps || plan.summary.is_from_backup {
             cache::keep(&self.api.node, self.memory.client(), &plan);
         }
+        let first = plan.step_at(next_key).expect("the plan was made or chosen for this key");
         if is_preview {
-            return Ok(response);
+            let needed_space = Some(self.needed_space(&plan, first).await);
+            return Ok(UndoResponse { needed_space, ..response });
         }
         plan.check_overrides(options)?;
         if needs_steps && !options.in_steps {
@@ -123,20 +130,19 @@ impl InspectApi<'_> {
                  `in_steps` to write them in several, which is not atomic",
             ));
         }
-        self.write(&plan, options, response).await
+        self.check_space(&plan, first, later_space).await?;
+        self.write(&plan, first, options, response).await
     }
 
-    /// Writes all of a plan, or the step at `next_key` if the response says that it needs steps.
+    /// Writes all of a plan, or the step `first` if the response says that it needs steps.
     async fn write(
         &self,
         plan: &Arc<Plan>,
+        first: usize,
         options: &UndoRequest,
         mut response: UndoResponse,
     ) -> Result<UndoResponse, Status> {
-        let next_key = &options.next_key;
-        let first = plan.step_at(next_key).expect("the plan was made or chosen for this key");
         let end = if response.needs_steps { first + 1 } else { plan.step_count() };
-        self.check_quota(plan, first).await?;
         self.memory
             .reserve(plan.write_memory_bytes(first..end))
             .await
@@ -231,30 +237,6 @@ impl InspectApi<'_> {
             }
             Err(status) => Err(status),
         }
-    }
-
-    /// Refuses writes that would fill the quota and its reserve: the alarm would stop all other
-    /// clients, too.
-    async fn check_quota(&self, plan: &Plan, first_step: usize) -> Result<(), Status> {
-        let growth_bytes = plan.growth_bytes_from(first_step);
-        let free_bytes = self.api.node.proposer().free_quota_bytes(growth_bytes).await;
-        if growth_bytes <= free_bytes {
-            return Ok(());
-        }
-        let advice = if plan.summary.is_from_backup || plan.scope.target.is_bulk_write() {
-            ""
-        } else if self.backup.is_some() {
-            ". A compaction also frees space, but leaves the old values only in the backup: first \
-             run `quoratectl backup verify`, and check that `backup list` covers them"
-        } else {
-            ". Do not compact: that would discard the values to restore"
-        };
-        Err(Reason::NoSpace.attach(Status::resource_exhausted(format!(
-            "the remaining writes need {}, but only {} of the quota is free: raise \
-             --quota-backend-bytes, or select fewer keys{advice}",
-            size(growth_bytes),
-            size(free_bytes)
-        ))))
     }
 }
 

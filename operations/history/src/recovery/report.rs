@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_kubernetes::{Blueprint, Error, Object, ObjectKey, Omission};
+use quorate_kubernetes::{Blueprint, Error, Object, ObjectKey, Omission, StoredSize};
 use quorate_proto::inspect::{Gap, RecoverResponse, RecoveryNote};
 use quorate_proto::time::rfc3339;
-use quorate_store::Revision;
+use quorate_store::command::{Blob, Op, Put};
+use quorate_store::{MemoryForecast, Operation, Revision, Store};
 
 use super::{ALL_HISTORY, Candidate, Recovery, TooLarge};
 
@@ -56,7 +57,8 @@ impl Recovery {
             };
             let result = match self.selection.parse(&key) {
                 Some(name) if self.selection.query.is_for_apply => {
-                    Blueprint::new(name, object).map(|blueprint| blueprints.push(blueprint))
+                    let size = stored_size(&key, self.candidates[&key].value.as_ref());
+                    Blueprint::new(name, object, size).map(|blueprint| blueprints.push(blueprint))
                 }
                 _ => self
                     .print(&key, &object, &mut response)
@@ -445,4 +447,21 @@ fn note_on_omission(key: &Bytes, omission: &Omission) -> RecoveryNote {
 
 fn note(key: &Bytes, text: &str, is_error: bool) -> RecoveryNote {
     RecoveryNote { key: key.clone(), text: text.to_owned(), is_error }
+}
+
+/// What a store that lacks `key` needs for it.
+fn stored_size(key: &Bytes, value: Option<&Bytes>) -> StoredSize {
+    let put = Put {
+        key: key.clone(),
+        value: Blob::new(value.cloned().unwrap_or_default()),
+        lease: 0,
+        prev_kv: false,
+        ignore_value: false,
+        ignore_lease: false,
+    };
+    let growth = MemoryForecast::default().add(&Store::default(), &Op::Put(put.clone()));
+    StoredSize {
+        quota_bytes: Operation::Put(put).growth_bytes().expect("a put counts against the quota"),
+        memory_bytes: growth.live_bytes.unsigned_abs(),
+    }
 }

@@ -27,6 +27,16 @@ pub struct Blueprint {
     pub(super) old: Object,
     /// The fields that the new object should have.
     pub(super) body: Value,
+    pub(super) size: StoredSize,
+}
+
+/// What objects take in the store, in bytes.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub struct StoredSize {
+    /// Of its quota.
+    pub quota_bytes: u64,
+    /// Of each member's memory.
+    pub memory_bytes: u64,
 }
 
 /// The old and the new UID of an owner.
@@ -37,7 +47,7 @@ impl Blueprint {
     ///
     /// # Errors
     /// [`Omission`].
-    pub fn new(key: ObjectKey<'_>, old: Object) -> Result<Self, Omission> {
+    pub fn new(key: ObjectKey<'_>, old: Object, size: StoredSize) -> Result<Self, Omission> {
         let (mut body, _) = old.without_server_fields()?;
         let metadata = &old.fields["metadata"];
         let spec = &old.fields["spec"];
@@ -60,7 +70,7 @@ impl Blueprint {
             }
             _ => {}
         }
-        Ok(Self { label: key.to_string(), resource: key.resource.into(), old, body })
+        Ok(Self { label: key.to_string(), resource: key.resource.into(), old, body, size })
     }
 
     /// Empty for a custom resource.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::blueprint::{Blueprint, OwnerUids};
+use super::blueprint::{Blueprint, OwnerUids, StoredSize};
 use super::checks::Target;
 use super::server::{
     ApiError, ApiErrorKind, ApiRequest, ApiServer, collection_path, escape, get, is_terminating,
@@ -84,6 +84,16 @@ impl Plan {
     /// The number of objects that are still to be created or finished.
     pub fn pending(&self) -> usize {
         self.steps.iter().filter(|step| step.is_pending()).count()
+    }
+
+    /// The size of the objects that are still to be created, as they were stored before.
+    pub fn size(&self) -> StoredSize {
+        let mut total = StoredSize::default();
+        for step in self.steps.iter().filter(|step| step.action == Action::Create) {
+            total.quota_bytes += step.object.size.quota_bytes;
+            total.memory_bytes += step.object.size.memory_bytes;
+        }
+        total
     }
 
     /// The number of objects that the state of the cluster rules out.

@@ -302,8 +302,16 @@ mod tests {
     }
 
     /// The fields of audited requests that are secret, or do not say what was changed.
-    const NOT_LOGGED: &[&str] =
-        &["hashedPassword", "in_steps", "limit", "password", "token", "value"];
+    const NOT_LOGGED: &[&str] = &[
+        "hashedPassword",
+        "in_steps",
+        "limit",
+        "memory_bytes",
+        "password",
+        "quota_bytes",
+        "token",
+        "value",
+    ];
 
     fn collect_fields(message: &MessageDescriptor, names: &mut BTreeSet<String>) {
         for field in message.fields() {

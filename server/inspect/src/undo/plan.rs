@@ -19,7 +19,7 @@ use quorate_kubernetes::DecodeLimits;
 use quorate_proto::inspect::{KeyDifference, UndoRequest, UndoResponse, Version};
 use quorate_store::codec::{Read, Wire as _};
 use quorate_store::command::Blob;
-use quorate_store::{Operation, Revision};
+use quorate_store::{MemoryForecast, MemoryGrowth, Operation, Revision};
 use tempfile::SpooledTempFile;
 use tonic::Status;
 
@@ -94,6 +94,7 @@ struct StoredStep {
     crc: u32,
     /// What it counts against the quota.
     growth_bytes: u64,
+    memory_growth: MemoryGrowth,
 }
 
 /// Builds a plan and its preview. Its methods block.
@@ -101,9 +102,11 @@ pub(super) struct PlanWriter {
     plan: Plan,
     step: Step,
     step_size: Size,
+    step_growth: MemoryGrowth,
     total_size: Size,
     space: ScratchSpace,
     objects: UndoneObjects,
+    pub(super) forecast: MemoryForecast,
     /// The first keys that are left out, that are conflicts, and of the others.
     previews: [Preview; 3],
     limits: Limits,
@@ -135,6 +138,11 @@ impl Plan {
     /// What a step and all later ones count against the quota.
     pub(super) fn growth_bytes_from(&self, step: usize) -> u64 {
         self.steps[step..].iter().map(|step| step.growth_bytes).sum()
+    }
+
+    /// What a step and each later one add to the memory of the state.
+    pub(super) fn memory_growth_from(&self, step: usize) -> impl Iterator<Item = MemoryGrowth> {
+        self.steps[step..].iter().map(|step| step.memory_growth)
     }
 
     /// The memory for loading and proposing some steps as one command, in bytes.
@@ -272,16 +280,22 @@ impl PlanWriter {
             plan,
             step: Step::default(),
             step_size: Size::default(),
+            step_growth: MemoryGrowth::default(),
             total_size: Size::default(),
             space: ScratchSpace::of(data_dir).map_err(file_error)?,
             objects: UndoneObjects::default(),
+            forecast: MemoryForecast::default(),
             previews: Default::default(),
             limits,
         })
     }
 
-    /// Adds the next key. Keys must be in order.
-    pub(super) fn add(&mut self, mut difference: Difference) -> Result<(), Status> {
+    /// Adds the next key, whose write would cause `growth`. Keys must be in order.
+    pub(super) fn add(
+        &mut self,
+        mut difference: Difference,
+        growth: MemoryGrowth,
+    ) -> Result<(), Status> {
         if difference.details.left_out.is_empty() {
             self.note_object(&mut difference.details);
         }
@@ -292,6 +306,7 @@ impl PlanWriter {
             return Ok(());
         }
         self.add_write(&difference)?;
+        self.step_growth += growth;
         if details.changed_again == 0 {
             self.previews[2].add(difference.details, self.limits.preview_keys);
             return Ok(());
@@ -386,6 +401,7 @@ impl PlanWriter {
             len: content.bytes.len(),
             crc: content.crc,
             growth_bytes: Operation::Txn(Box::new(txn)).growth_bytes().unwrap_or(0),
+            memory_growth: std::mem::take(&mut self.step_growth),
         });
         Ok(())
     }

@@ -17,7 +17,9 @@ use quorate_net::memory::CallMemory;
 use quorate_node::{Pace, Pinned, Reader};
 use quorate_proto::inspect::{KeyDifference, UndoResponse};
 use quorate_store::command::Txn;
-use quorate_store::{Key, KeyKind, KeyRange, Operation, ReadError, Refusal, Revision, Store};
+use quorate_store::{
+    Key, KeyKind, KeyRange, MemoryGrowth, Operation, ReadError, Refusal, Revision, Store,
+};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot};
 use tonic::Status;
@@ -187,7 +189,7 @@ impl Planner {
         }
         if let Some(earlier) = earlier {
             for path in self.skipped_directories(earlier, &now)? {
-                writer.add(Difference::of_directory(&path))?;
+                writer.add(Difference::of_directory(&path), MemoryGrowth::default())?;
             }
         }
         writer.finish(revision)
@@ -365,13 +367,19 @@ impl Planner {
     ) -> Result<(), Status> {
         let mut done = 0;
         while done < targets.len() {
-            let differences = now.read(|source| {
+            let (differences, growths) = now.read(|source| {
                 let mut differences = Difference::read(source, rules, compacted, &targets[done..])?;
                 self.permit(source.store, &keys[done..][..differences.len()], &mut differences)?;
-                Ok(differences)
+                let mut growths = Vec::new();
+                for difference in differences.iter().flatten() {
+                    growths.push(writer.forecast.add(source.store, &difference.operation()));
+                }
+                Ok((differences, growths))
             })?;
             done += differences.len();
-            differences.into_iter().flatten().try_for_each(|difference| writer.add(difference))?;
+            for (difference, growth) in differences.into_iter().flatten().zip(growths) {
+                writer.add(difference, growth)?;
+            }
         }
         Ok(())
     }

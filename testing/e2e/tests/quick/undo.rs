@@ -4,6 +4,7 @@
 
 mod busy;
 mod conflicts;
+mod memory;
 mod objects;
 mod revert;
 mod v2;

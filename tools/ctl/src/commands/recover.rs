@@ -10,9 +10,11 @@ use quorate_client::cli::failure::Failure;
 use quorate_client::cli::time::{MOMENT, moment};
 use quorate_history::{ObjectPattern, Query};
 use quorate_kubernetes::{
-    Blueprint, ClusterMatch, DEFAULT_ROOT, LabelSelector, ObjectKey, Plan, compare_cluster,
+    Blueprint, ClusterMatch, DEFAULT_ROOT, LabelSelector, ObjectKey, Plan, StoredSize,
+    compare_cluster,
 };
-use quorate_proto::inspect::{self, RecoverRequest, RecoverResponse};
+use quorate_proto::inspect::{self, RecoverRequest, RecoverResponse, Space};
+use quorate_proto::size::size;
 
 use self::encryption::Keyring;
 use self::kubectl::Kubectl;
@@ -140,7 +142,9 @@ impl Recover {
                  prints for each",
             ));
         }
-        self.create(print, &cluster, blueprints, completeness)
+        // The space of the searched cluster says nothing about another one.
+        let free_space = if self.allow_other_cluster { None } else { response.free_space };
+        self.create(print, &cluster, blueprints, free_space, completeness)
     }
 
     fn search(&self, print: Printer) -> Result<Search, Failure> {
@@ -266,6 +270,7 @@ impl Recover {
         print: Printer,
         cluster: &str,
         blueprints: Vec<Blueprint>,
+        free_space: Option<Space>,
         completeness: Result<(), Failure>,
     ) -> Result<(), Failure> {
         let interrupted = |error| failed(format!("{error}\n{REPEAT}"));
@@ -282,6 +287,9 @@ impl Recover {
             0 => Ok(()),
             count => Err(failed(format!("StatefulSets that may start on empty volumes: {count}"))),
         });
+        if let Some(free_space) = free_space {
+            check_space(plan.size(), free_space)?;
+        }
         if self.dry_run || pending == 0 {
             return completeness;
         }
@@ -309,7 +317,43 @@ impl Recover {
     }
 }
 
+/// Refuses objects that do not fit: the recovery would end halfway, and stop other writes, too.
+fn check_space(needed: StoredSize, free: Space) -> Result<(), Failure> {
+    let limits = [
+        ("the quota", needed.quota_bytes, free.quota_bytes, "--quota-backend-bytes"),
+        ("each voter's memory", needed.memory_bytes, free.memory_bytes, "the memory limit"),
+    ];
+    for (resource, needed_bytes, free_bytes, setting) in limits {
+        if needed_bytes > free_bytes {
+            return Err(failed(format!(
+                "the objects need {} of {resource}, but only {} is free, so nothing was written: \
+                 raise {setting}, or select fewer objects",
+                size(needed_bytes),
+                size(free_bytes)
+            )));
+        }
+    }
+    Ok(())
+}
+
 /// `None` if no backup was searched.
 fn backup_problems(response: &RecoverResponse) -> Option<&[String]> {
     response.backup.as_ref().map(|backup| &backup.problems[..])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn objects_must_fit_into_both_the_quota_and_the_memory() {
+        let free = Space { quota_bytes: 1_000, memory_bytes: 100 };
+        let problem = |quota_bytes, memory_bytes| {
+            let result = check_space(StoredSize { quota_bytes, memory_bytes }, free);
+            result.err().map(|failure| failure.text)
+        };
+        assert_eq!(problem(1_000, 100), None);
+        assert!(problem(1_001, 100).unwrap().contains("raise --quota-backend-bytes"));
+        assert!(problem(1_000, 101).unwrap().contains("raise the memory limit"));
+    }
 }

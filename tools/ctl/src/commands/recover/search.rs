@@ -184,6 +184,7 @@ impl Search {
                 recovery.read_at(Revision::new(next.revision.cast_unsigned()));
             }
             report.header = page.header;
+            report.free_space = page.free_space;
             report.is_stale |= page.is_stale;
             report.untimed_revision = report.untimed_revision.max(page.untimed_revision);
             if let Some(backup) = page.backup {
@@ -199,9 +200,15 @@ impl Search {
             request.raw = Some(RawSearch { next: page.next, ..self.query.to_wire() });
         }
         let mut findings = self.finish(recovery)?;
-        let RecoverResponse { header, is_stale, untimed_revision, backup, .. } = report;
-        findings.response =
-            RecoverResponse { header, is_stale, untimed_revision, backup, ..findings.response };
+        let RecoverResponse { header, is_stale, untimed_revision, backup, free_space, .. } = report;
+        findings.response = RecoverResponse {
+            header,
+            is_stale,
+            untimed_revision,
+            backup,
+            free_space,
+            ..findings.response
+        };
         Ok(findings)
     }
 }
