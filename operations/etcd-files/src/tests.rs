@@ -99,6 +99,10 @@ fn tombstone(revision: u64, key: &str) -> (Vec<u8>, Vec<u8>) {
     (row, kv(key, "", (0, 0, 0)).encode_to_vec())
 }
 
+fn auth_items(auth: &quorate_store::Auth) -> [KeyValues; 3] {
+    crate::users::items(auth).map(Iterator::collect)
+}
+
 /// SNAPSHOT-2
 #[test]
 fn a_snapshot_of_etcd_keeps_revisions_history_and_leases() {
@@ -227,7 +231,7 @@ fn users_are_imported_unless_excluded() {
     let user = |password: Option<&str>| User::new(password.map(str::to_owned), ["r1".to_owned()]);
     let users = [("al".to_owned(), user(Some("hash"))), ("cn".to_owned(), user(None))];
     let auth = Auth::imported(true, 7, roles, users);
-    let [head, roles, users] = super::users::items(&auth);
+    let [head, roles, users] = auth_items(&auth);
     let keys = vec![put(2, 0, kv("k", "1", (2, 2, 1)))];
     let buckets = [
         (buckets::AUTH, head),
@@ -255,7 +259,7 @@ fn users_are_imported_unless_excluded() {
 fn a_snapshot_keeps_guests_until_etcd_changes_the_users() {
     let auth = quorate_store::Auth::imported(true, 7, [], []).with_guests();
     for (revision, has_guests) in [(7_u64, true), (8, false)] {
-        let [mut head, ..] = super::users::items(&auth);
+        let [mut head, ..] = auth_items(&auth);
         head[1].1 = revision.to_be_bytes().to_vec();
         let keys = vec![put(2, 0, kv("k", "1", (2, 2, 1)))];
         let case = Case::new();
@@ -353,8 +357,8 @@ fn a_small_file_cannot_fill_the_memory_with_copies_of_a_role() {
     let write = true;
     let role = ("r".to_owned(), Role::from([(range, Access { read, write })]));
     let user = |number| (format!("u{number:04}"), User::new(None, ["r".to_owned()]));
-    let [_, roles, _] = crate::users::items(&Auth::imported(false, 1, [role], []));
-    let [_, _, users] = crate::users::items(&Auth::imported(false, 1, [], (0..5_000).map(user)));
+    let [_, roles, _] = auth_items(&Auth::imported(false, 1, [role], []));
+    let [_, _, users] = auth_items(&Auth::imported(false, 1, [], (0..5_000).map(user)));
     let case = Case::new();
     let database = case.file(&[(buckets::AUTH_ROLES, roles), (buckets::AUTH_USERS, users)]);
     let history = crate::History::new(&database).unwrap();

@@ -103,3 +103,26 @@ fn unused_id(header: &SnapshotHeader, ttl_s: i64) -> i64 {
     }
     id
 }
+
+#[cfg(test)]
+mod tests {
+    use quorate_store::{Head, LeaseTime};
+
+    use super::*;
+
+    #[test]
+    fn all_leases_are_in_the_order_of_their_keys_in_the_bucket() {
+        let ids = [i64::MIN, -1, 7, FIRST_ID + 5, i64::MAX];
+        let leases = ids.map(|id| LeaseTime { id, ttl_s: 60, ends: None });
+        let head = Head { leases: leases.into_iter().collect(), ..Head::default() };
+        let header =
+            SnapshotHeader { applied: (1, 1), format: FIRST_FORMAT, time: ClusterTime(0), head };
+        let mut ttl_leases = TtlLeases::default();
+        for ttl_s in [9, 5, 1] {
+            ttl_leases.add(TtlLease { id: unused_id(&header, ttl_s), ttl_s });
+        }
+        let keys: Vec<_> = ttl_leases.rows_with(&header).map(|row| row.id.to_be_bytes()).collect();
+        assert_eq!(keys.len(), 8);
+        assert!(keys.is_sorted_by(|one, next| one < next));
+    }
+}

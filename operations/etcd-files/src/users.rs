@@ -6,7 +6,6 @@ use quorate_proto::convert;
 use quorate_store::Auth;
 use quorate_store::auth::{Role, User};
 
-use super::bolt::KeyValues;
 use super::buckets::{AUTH_ENABLED, AUTH_REVISION, AUTH_V2_GUESTS};
 
 #[derive(Clone, PartialEq, Message)]
@@ -29,10 +28,13 @@ struct RoleRow {
     permissions: Vec<Permission>,
 }
 
+/// Keys and values that are encoded one at a time.
+pub(crate) type Items<'a> = Box<dyn Iterator<Item = (Vec<u8>, Vec<u8>)> + 'a>;
+
 /// The items of the buckets `auth`, `authRoles` and `authUsers`.
-pub(crate) fn items(auth: &Auth) -> [KeyValues; 3] {
+pub(crate) fn items(auth: &Auth) -> [Items<'_>; 3] {
     if *auth == Auth::default() {
-        return Default::default();
+        return std::array::from_fn(|_| Box::new(std::iter::empty()) as Items<'_>);
     }
     let is_enabled = vec![u8::from(auth.is_enabled())];
     let revision = auth.revision().to_be_bytes().to_vec();
@@ -61,7 +63,7 @@ pub(crate) fn items(auth: &Auth) -> [KeyValues; 3] {
         };
         (name.into(), row.encode_to_vec())
     });
-    [head, roles.collect(), users.collect()]
+    [Box::new(head.into_iter()), Box::new(roles), Box::new(users)]
 }
 
 /// Decodes a value of `authRoles`.

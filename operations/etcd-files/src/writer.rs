@@ -13,7 +13,7 @@ use super::bolt::{self, BucketSizes, KeyValues, Layout};
 use super::buckets::{self, QuorateHead, V2Row};
 use super::source::{SnapshotHeader, Source};
 use super::ttl_leases::{TtlLease, TtlLeases};
-use super::users;
+use super::users::{self, Items};
 
 /// Versions visited per call of the source.
 const STEP: usize = 512;
@@ -82,10 +82,18 @@ impl Version {
     }
 }
 
+/// A bucket whose size users decide. Its items are encoded anew for each pass, and never kept.
+#[derive(Clone, Copy)]
+enum Table {
+    Leases,
+    Roles,
+    Users,
+}
+
 enum Bucket {
     InMemory(KeyValues),
+    Generated(Table),
     Keys,
-    Leases,
     Quorate,
 }
 
@@ -106,7 +114,7 @@ impl<S: Source> SnapshotWriter<S> {
         for (name, bucket) in all_buckets(&content.header) {
             let bucket_sizes = match &bucket {
                 Bucket::InMemory(items) => BucketSizes::of(items),
-                Bucket::Leases => sizes_of(content.lease_items()),
+                Bucket::Generated(table) => sizes_of(content.items(*table)),
                 Bucket::Keys => content.key_sizes(),
                 Bucket::Quorate => content.quorate_sizes(),
             };
@@ -134,8 +142,8 @@ impl<S: Source> SnapshotWriter<S> {
                 Bucket::InMemory(items) => {
                     items.iter().try_for_each(|(key, value)| item(key, value))?
                 }
-                Bucket::Leases => {
-                    self.content.lease_items().try_for_each(|(key, value)| item(&key, &value))?
+                Bucket::Generated(table) => {
+                    self.content.items(*table).try_for_each(|(key, value)| item(&key, &value))?
                 }
                 Bucket::Keys => self.content.write_keys(&mut item)?,
                 Bucket::Quorate => self.content.write_quorate(&mut item)?,
@@ -195,9 +203,16 @@ impl<S: Source> Content<S> {
         Ok(())
     }
 
-    fn lease_items(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
-        let rows = self.ttl_leases.rows_with(&self.header);
-        rows.map(|row| (row.id.to_be_bytes().to_vec(), row.encode_to_vec()))
+    fn items(&self, table: Table) -> Items<'_> {
+        let [_, roles, users] = users::items(&self.header.head.auth);
+        match table {
+            Table::Leases => {
+                let rows = self.ttl_leases.rows_with(&self.header);
+                Box::new(rows.map(|row| (row.id.to_be_bytes().to_vec(), row.encode_to_vec())))
+            }
+            Table::Roles => roles,
+            Table::Users => users,
+        }
     }
 
     fn write_quorate(&mut self, item: &mut WriteItem<'_>) -> Result<(), WriteError> {
@@ -335,16 +350,16 @@ fn all_buckets(header: &SnapshotHeader) -> [(&'static [u8], Bucket); 11] {
     let alarms = head.alarms.iter();
     let alarms = alarms.map(|(alarm, _)| (convert::alarm(alarm).encode_to_vec(), Vec::new()));
     let members = head.members.iter().map(buckets::member);
-    let [auth, roles, users] = users::items(&head.auth);
+    let [auth, ..] = users::items(&head.auth);
     [
         (buckets::ALARM, sorted(alarms)),
-        (buckets::AUTH, Bucket::InMemory(auth)),
-        (buckets::AUTH_ROLES, Bucket::InMemory(roles)),
-        (buckets::AUTH_USERS, Bucket::InMemory(users)),
+        (buckets::AUTH, Bucket::InMemory(auth.collect())),
+        (buckets::AUTH_ROLES, Bucket::Generated(Table::Roles)),
+        (buckets::AUTH_USERS, Bucket::Generated(Table::Users)),
         // Without a cluster version, etcd of any version accepts the file and sets its own.
         (buckets::CLUSTER, Bucket::InMemory(Vec::new())),
         (buckets::KEY, Bucket::Keys),
-        (buckets::LEASE, Bucket::Leases),
+        (buckets::LEASE, Bucket::Generated(Table::Leases)),
         (buckets::MEMBERS, sorted(members)),
         (buckets::MEMBERS_REMOVED, Bucket::InMemory(Vec::new())),
         (buckets::META, meta(header)),
@@ -352,7 +367,7 @@ fn all_buckets(header: &SnapshotHeader) -> [(&'static [u8], Bucket); 11] {
     ]
 }
 
-fn sizes_of(items: impl Iterator<Item = (Vec<u8>, Vec<u8>)>) -> BucketSizes {
+fn sizes_of(items: Items<'_>) -> BucketSizes {
     let mut sizes = BucketSizes::default();
     items.for_each(|(key, value)| sizes.add(key.len(), value.len()));
     sizes
