@@ -129,8 +129,8 @@ fn a_forecast_has_the_growth_of_new_changed_deleted_and_restored_keys() {
         let store = site.state.store();
         assert_eq!(growth.live_bytes, store.live_memory_bytes().cast_signed() - live_before);
         let total_bytes = store.memory_bytes() - total_before;
-        // Later versions of a key take less than its first two.
-        let expected = total_bytes / 20 * 19..total_bytes / 2 * 3;
+        // A later version of a key may find room in its list.
+        let expected = total_bytes / 20 * 19..2 * total_bytes;
         assert!(expected.contains(&growth.total_bytes), "{growth:?}, {total_bytes}");
     }
 }
