@@ -6,7 +6,7 @@
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 
-use crate::memory::{allocation_bytes, queue_bytes};
+use crate::allocation::{allocation_bytes, queue_bytes};
 use crate::{Requester, Revision};
 
 /// The number of changes of the user that are kept, at 24 bytes each.

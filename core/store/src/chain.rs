@@ -8,8 +8,8 @@ use core::hint::black_box;
 
 use thin_vec::ThinVec;
 
+use crate::allocation::allocation_bytes;
 use crate::map::Lifetime;
-use crate::memory::allocation_bytes;
 use crate::{ClusterTime, Revision, UnixMs};
 
 /// The action of a v2 event.

@@ -7,7 +7,7 @@
 use alloc::collections::{VecDeque, vec_deque};
 use alloc::vec::Vec;
 
-use crate::memory::{queue_bytes, shrink_queue};
+use crate::allocation::{queue_bytes, shrink_queue};
 use crate::{Key, Revision, UnixMs};
 
 /// Maximum changes per piece. The list grows by pieces, so it is never copied as a whole.

@@ -161,6 +161,7 @@ pub mod command;
 mod cost;
 mod difference;
 mod digest;
+mod forecast;
 mod format;
 mod history;
 mod key;
@@ -201,6 +202,7 @@ pub use chain::{Action, Deadline, DirVersion, ExpiresBy, Expiry, V2Event};
 pub use command::{Command, Operation};
 pub use cost::{Cost, CostLimits};
 pub use difference::{Difference, StatePart};
+pub use forecast::{MemoryForecast, MemoryGrowth};
 pub use history::{Change, KeyKind, Position};
 pub use key::Key;
 pub use key_set::KeySet;
@@ -210,9 +212,7 @@ pub use lease_times::LeaseTimes;
 pub use load::{Loader, key_versions};
 pub use member::{ClusterSize, MemberChange, MemberInfo, Role, StorageId};
 pub use membership::Membership;
-pub use memory::{
-    CHANGE_MEMORY_BYTES, LEASE_TIMER_MEMORY_BYTES, MemoryForecast, MemoryGrowth, key_memory_bytes,
-};
+pub use memory::{CHANGE_MEMORY_BYTES, LEASE_TIMER_MEMORY_BYTES, key_memory_bytes};
 pub use quorate_memory::Refusal as MemoryRefusal;
 pub use range::{Bounds, KeyEnd, KeyRange};
 pub use read::{RangeRows, ReadError, Row};

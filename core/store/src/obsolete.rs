@@ -8,7 +8,7 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use crate::Revision;
-use crate::memory::{queue_bytes, shrink_queue};
+use crate::allocation::{queue_bytes, shrink_queue};
 
 /// Obsolete versions are summed up until they have this size in the quota.
 const MARK_BYTES: u64 = 4 << 10;

@@ -13,10 +13,10 @@ use alloc::vec::Vec;
 use core::ops::RangeInclusive;
 
 use crate::Revision;
+use crate::allocation::{queue_bytes, shrink_queue};
 use crate::codec::row::UNDO_MARK;
 use crate::codec::{DecodeError, Read, Wire as _};
 use crate::command::UndoMark;
-use crate::memory::{queue_bytes, shrink_queue};
 
 /// Has at most one mark for each revision, so the history bounds its size.
 #[derive(Debug, Default)]

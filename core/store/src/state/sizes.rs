@@ -6,7 +6,7 @@
 use alloc::string::String;
 
 use super::ReplicatedState;
-use crate::memory::allocation_bytes;
+use crate::allocation::allocation_bytes;
 use crate::{AlarmBy, MemberChange, MemberInfo, Operation, Refusal};
 
 /// The memory of all current members: about 2,000 with ordinary names and URLs.

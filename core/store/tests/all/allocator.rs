@@ -10,7 +10,7 @@ static ALLOCATOR: Counting = Counting;
 thread_local! {
     /// Bytes allocated minus bytes freed since the start of a measurement, and their maximum.
     static BYTES: Cell<(isize, isize)> = const { Cell::new((0, 0)) };
-    /// Bytes freed since the start of a measurement, as the server's allocator would have held them.
+    /// Bytes freed since the start of a measurement, in the size classes of mimalloc.
     static FREED_BYTES: Cell<u64> = const { Cell::new(0) };
 }
 
