@@ -22,7 +22,7 @@ use crate::{arm64, book, explore, fuzz, mac, races, scripts, setup, tiers};
 
 type Step = (&'static str, fn(&Ci) -> Result<()>);
 
-const STEPS: [Step; 27] = [
+const STEPS: [Step; 28] = [
     ("setup", |_| setup::install(&NEEDS)),
     ("format", |_| format()),
     ("test", |ci| test(&ci.test_command)),
@@ -33,7 +33,7 @@ const STEPS: [Step; 27] = [
     ("book", |_| book::build().map(drop)),
     ("clients", |_| clients()),
     ("bugs", |_| simulate(&["--skip", RANDOM_SEEDS])),
-    ("memory", |_| run(&mut cargo(&["test", "--test=memory"]))),
+    ("memory", |_| sweep_memory(&["--skip", LARGER_STATES])),
     ("build", |_| build_release().map(drop)),
     ("bench", |_| bench()),
     ("e2e", |_| e2e()),
@@ -47,6 +47,7 @@ const STEPS: [Step; 27] = [
     ("portable", |_| mac::test_portable()),
     ("mac", |_| mac::link()),
     ("seeds", |_| simulate(&[RANDOM_SEEDS])),
+    ("states", |_| sweep_memory(&[LARGER_STATES])),
     ("explore", |_| explore::run_explorer(&[])),
     ("fuzz", |_| fuzz::run(0)),
     ("races", |_| races::run()),
@@ -75,12 +76,15 @@ const NIGHTLY: Phases = [
         Lane::foreground(&[
             "bench", "e2e", "calls", "sandbox", "interop", "upgrade", "power", "arm64", "portable",
         ]),
-        Lane::background(&["names", "seeds", "explore", "fuzz", "races", "mac"]),
+        Lane::background(&["names", "seeds", "states", "explore", "fuzz", "races", "mac"]),
     ],
 ];
 
 /// A part of the names of the tests that run seeds without a planted bug.
 const RANDOM_SEEDS: &str = "break_no_promise";
+
+/// A part of the name of the memory sweep's long test.
+const LARGER_STATES: &str = "nightly_states";
 
 /// What the test target `full` needs.
 pub(crate) const E2E_NEEDS: [Need; 5] =
@@ -286,6 +290,11 @@ fn bench() -> Result<()> {
 /// Runs some of the simulator's long tests, whose seeds are fixed.
 fn simulate(filter: &[&str]) -> Result<()> {
     run(cargo(&["test", "--test=seeds", "--"]).args(filter))
+}
+
+/// Runs some tests of the memory sweep, which print their measurements.
+fn sweep_memory(filter: &[&str]) -> Result<()> {
+    run(cargo(&["test", "--test=memory", "--", "--nocapture"]).args(filter))
 }
 
 fn clients() -> Result<()> {

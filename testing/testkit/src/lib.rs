@@ -14,6 +14,7 @@
 //!
 //! | variable | effect |
 //! |---|---|
+//! | `QUORATE_DIMENSIONS` | the states of the memory sweep, such as `Leases,Users`; default: all |
 //! | `QUORATE_PROGRAMS` | a directory with the programs to test, instead of a debug build |
 //! | `QUORATE_SANDBOX` | runs members under the system call filter of the systemd units |
 //! | `QUORATE_SEED` | repeats the random choices of a run |

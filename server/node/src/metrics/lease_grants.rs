@@ -64,7 +64,7 @@ impl LeaseGrants {
     }
 
     /// Approximate memory, in bytes. The state does not count it, because only this member has it.
-    pub(crate) fn memory_bytes(&self) -> u64 {
+    pub fn memory_bytes(&self) -> u64 {
         (self.0.lock().by_lease.len() * GRANT_BYTES) as u64
     }
 

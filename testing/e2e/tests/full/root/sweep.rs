@@ -1,6 +1,9 @@
 //! All calls of the memory sweep at once, at members under a limit that the kernel enforces.
 
+mod states;
+
 use std::fs;
+use std::sync::LazyLock;
 use std::sync::mpsc::{self, Receiver, Sender, TryRecvError};
 use std::thread;
 use std::time::Duration;
@@ -28,10 +31,14 @@ const ROUNDS: usize = 3;
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The path of a method after `/v3/`, from the description of the gateway.
-fn gateway_path(description: &'static Value, method: Method) -> Option<&'static str> {
+fn gateway_path(method: Method) -> Option<&'static str> {
+    static DESCRIPTION: LazyLock<Value> = LazyLock::new(|| {
+        let path = quorate_programs::workspace::root().join("docs/openapi.json");
+        serde_json::from_slice(&fs::read(path).expect("the description")).expect("JSON")
+    });
     let service = method.service().rsplit('.').next()?;
     let id = format!("{service}_{}", method.name());
-    let mut paths = description["paths"].as_object()?.iter();
+    let mut paths = DESCRIPTION["paths"].as_object()?.iter();
     paths.find(|(_, path)| path["post"]["operationId"] == id)?.0.strip_prefix("/v3/")
 }
 
@@ -105,9 +112,7 @@ fn all_calls_at_once_kill_no_member_and_stop_no_other_user() -> Result<()> {
         grpc::enable_auth(auth, "ann", "app", permission).await;
         anyhow::Ok(grpc::log_in(auth, "root").await)
     })?;
-    let description = fs::read(quorate_programs::workspace::root().join("docs/openapi.json"))?;
-    let description = &*Box::leak(serde_json::from_slice(&description)?);
-    let mut cases = sweep::cases(&fixture, |method| gateway_path(description, method));
+    let mut cases = sweep::cases(&fixture, gateway_path);
     cases.retain(|case| !case.path.to_lowercase().ends_with("disable"));
 
     let anonymous = Client { port, ..Client::default() };
