@@ -1,7 +1,7 @@
 //! The clients of the members: their connections, their watches, and the load that they cause.
 
 use bytes::Bytes;
-use quorate_api::grpc::framed;
+use quorate_api::grpc::{framed, status};
 use quorate_net::CONNECTION;
 use quorate_proto::inspect::{
     ActivityRequest, ActivityResponse, ClientsRequest, ClientsResponse, CloseClientRequest,
@@ -14,6 +14,8 @@ use crate::handlers::InspectApi;
 
 /// Number of items in a response.
 const LIMIT: usize = 1_000;
+/// The memory of a watch or of a lease's grant in a response, with its encodings, in bytes.
+const ITEM_BYTES: usize = 400;
 
 impl InspectApi<'_> {
     pub(crate) fn clients(&self, request: &ClientsRequest) -> ClientsResponse {
@@ -51,8 +53,19 @@ impl InspectApi<'_> {
         WatchesResponse { header: self.api.latest_header(), watches, count }
     }
 
-    pub(crate) async fn activity(&self, request: ActivityRequest) -> ActivityResponse {
+    pub(crate) async fn activity(
+        &self,
+        request: ActivityRequest,
+    ) -> Result<ActivityResponse, Status> {
+        // Short lists and those of clients never wait, so that operators can find the client that
+        // holds the memory.
+        let item_count = limit(request.watches.into(), 0) + limit(request.leases.len() as i64, 0);
+        if item_count > LIMIT {
+            let member_count = self.api.node.view_cluster(|state| state.members().len()).await;
+            let bytes = (member_count * item_count * ITEM_BYTES) as u64;
+            self.memory.reserve(bytes).await.map_err(status::no_memory)?;
+        }
         let response = self.api.node.activity().of_cluster(request).await;
-        ActivityResponse { header: self.api.latest_header(), ..response }
+        Ok(ActivityResponse { header: self.api.latest_header(), ..response })
     }
 }

@@ -87,7 +87,7 @@ async fn execute(
         InspectMethod::FinishUpgrade => framed(&inspect.finish_upgrade(requester).await?),
         InspectMethod::Resize => framed(&inspect.resize(requester, decode(message)?).await?),
         InspectMethod::Backups => framed(&inspect.backups(decode(message)?).await?),
-        InspectMethod::Activity => framed(&inspect.activity(decode(message)?).await),
+        InspectMethod::Activity => framed(&inspect.activity(decode(message)?).await?),
         InspectMethod::BackupPeriods => framed(&inspect.backup_periods().await?),
         InspectMethod::Clients => framed(&inspect.clients(&decode(message)?)),
         InspectMethod::Watches => framed(&inspect.watches(&decode(message)?)),
