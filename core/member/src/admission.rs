@@ -199,6 +199,12 @@ impl Admission {
         let queue = host.queue();
         self.spare_auth_bytes = None;
         if let Some(auth_bytes) = write.operation.auth_growth_bytes(state.store().auth()) {
+            if auth_bytes > 0
+                && let Operation::Auth(change) = write.operation
+                && let Err(refusal) = state.store().auth().check_grants(change)
+            {
+                return self.catch_up(write).unwrap_or(Step::Refuse(Rejection::Store(refusal)));
+            }
             // Each member may admit a change at this moment (ADMISSION-9).
             let share_bytes = free_auth_bytes(state, host) / (1 + queue.peers as u64);
             let Some(spare_bytes) = share_bytes.checked_sub(auth_bytes) else {

@@ -44,7 +44,7 @@ pub use reply::{HashedLogin, Login, Reply, RoleList};
 pub use restriction::{Baseline, Restricted};
 pub use rights::{OwnedRights, Rights};
 pub use role::Role;
-pub use size::MAX_GROWTH_FACTOR;
+pub use size::{MAX_GRANTS, MAX_GROWTH_FACTOR};
 pub use table::Table;
 pub use user::{RoleNames, User};
 pub(crate) use wire::RowCursor;

@@ -99,6 +99,12 @@ pub enum Refusal {
          full. Delete users, roles, permissions or keys, or raise the memory limit of the members"
     )]
     AuthMemoryFull,
+    /// The role has this many permissions already. Decided before the change is proposed.
+    #[error("a role may have at most {0} permissions: revoke some, or add another role")]
+    TooManyPermissions(usize),
+    /// The same for the roles of a user.
+    #[error("a user may have at most {0} roles: revoke some, or merge their permissions")]
+    TooManyRoles(usize),
     /// The CORRUPT alarm is raised: writes to keys, compactions and new leases are refused.
     #[error("corrupt cluster")]
     Corrupt,

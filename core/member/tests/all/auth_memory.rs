@@ -9,7 +9,7 @@ use quorate_member::admission::{
 };
 use quorate_member::{AutoCompaction, DiskValues, KindPolicy, KindSizes, StateLimits};
 use quorate_store::auth::tree::{self, Patterns};
-use quorate_store::auth::{Access, Change, User};
+use quorate_store::auth::{Access, Change, MAX_GRANTS, User};
 use quorate_store::command::{Blob, Proposal, Put, RequestId};
 use quorate_store::{
     Auth, ClusterTime, Command, CostLimits, KeyRange, LogPosition, MemberInfo, Operation, Refusal,
@@ -299,4 +299,36 @@ fn admission_9_a_burst_cannot_trade_one_permission_for_many() {
     voter.max_keys_bytes = 7;
     assert_eq!(voter.propose(&Operation::Auth(update_role(&["/b"], &["/a"]))), Ok(()));
     assert_eq!(voter.propose(&Operation::Auth(update_role(&["/c"], &["/a"]))), FULL);
+}
+
+#[test]
+fn a_role_or_user_at_its_limit_gets_no_more_grants_until_one_is_revoked() {
+    let mut voter = Voter::new();
+    voter.max_keys_bytes = 1 << 30;
+    let names: Vec<_> = (0..MAX_GRANTS).map(|number| format!("/{number}")).collect();
+    let permissions = Patterns { read: names.clone(), write: Vec::new() };
+    let put_user = |password: &str, roles, grant| {
+        let password = Some(password.to_owned());
+        let name = "ann".into();
+        Change::Tree(tree::Write::PutUser { name, password, roles, grant, revoke: Vec::new() })
+    };
+    voter
+        .change(Change::Tree(tree::Write::CreateRole { name: "app".into(), permissions }))
+        .unwrap();
+    voter.change(put_user("hash", names, Vec::new())).unwrap();
+
+    let role_is_full = Err(Rejection::Store(Refusal::TooManyPermissions(MAX_GRANTS)));
+    assert_eq!(voter.change(grant("/a", false)), role_is_full);
+    assert_eq!(voter.change(update_role(&["/a"], &[])), role_is_full);
+    voter.change(grant("/0", true)).unwrap();
+    voter.change(update_role(&[], &["/1"])).unwrap();
+    voter.change(grant("/a", false)).unwrap();
+
+    let user_is_full = Err(Rejection::Store(Refusal::TooManyRoles(MAX_GRANTS)));
+    let grant_role = Change::GrantRole { user: "ann".into(), role: "app".into() };
+    assert_eq!(voter.change(grant_role.clone()), user_is_full);
+    assert_eq!(voter.change(put_user("hash", Vec::new(), vec!["app".into()])), user_is_full);
+    voter.change(put_user(&"longer hash".repeat(5), Vec::new(), Vec::new())).unwrap();
+    voter.change(Change::RevokeRole { user: "ann".into(), role: "/0".into() }).unwrap();
+    voter.change(grant_role).unwrap();
 }

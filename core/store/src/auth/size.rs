@@ -9,11 +9,15 @@ use super::permission::{Permission, shared_bytes};
 use super::set::Set;
 use super::tree::{Patterns, Write};
 use super::{Access, Auth, Change, ROOT, Role, Table, User};
-use crate::KeyRange;
+use crate::{KeyRange, Refusal};
 
 /// No command adds more memory to users and roles than this many times its length. The extreme is a
 /// v2 role with many patterns of one byte.
 pub const MAX_GROWTH_FACTOR: u64 = 48;
+
+/// A role with this many permissions, or a user with this many roles, gets no more. Each change
+/// hashes all of them again, which takes every member about half a millisecond at this limit.
+pub const MAX_GRANTS: usize = 10_000;
 
 /// The nodes for one role of a user, in bytes.
 const GRANT_BYTES: u64 = Set::<Arc<str>>::NODE_BYTES + Set::<Grant>::NODE_BYTES;
@@ -67,6 +71,33 @@ impl Auth {
             | Change::RevokePermission { .. } => return None,
         };
         Some(bytes)
+    }
+
+    /// Checks a change that adds memory against [`MAX_GRANTS`], before it is proposed.
+    ///
+    /// # Errors
+    /// [`Refusal::TooManyPermissions`], [`Refusal::TooManyRoles`].
+    pub fn check_grants(&self, change: &Change) -> Result<(), Refusal> {
+        match change {
+            Change::GrantPermission { role: name, .. }
+            | Change::Tree(Write::UpdateRole { name, .. })
+                if self.roles.get(name).is_some_and(|role| role.len() >= MAX_GRANTS) =>
+            {
+                Err(Refusal::TooManyPermissions(MAX_GRANTS))
+            }
+            Change::GrantRole { user, .. } => self.check_role_count(user),
+            Change::Tree(Write::PutUser { name, grant, .. }) if !grant.is_empty() => {
+                self.check_role_count(name)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn check_role_count(&self, name: &str) -> Result<(), Refusal> {
+        if self.users.get(name).is_some_and(|user| user.roles.len() >= MAX_GRANTS) {
+            return Err(Refusal::TooManyRoles(MAX_GRANTS));
+        }
+        Ok(())
     }
 
     fn tree_growth_bytes(&self, write: &Write) -> Option<u64> {

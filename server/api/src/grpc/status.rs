@@ -76,7 +76,11 @@ pub fn refused(refusal: Refusal) -> Status {
             return Reason::NoSpace.attach(Status::resource_exhausted(refusal.to_string()));
         }
         R::Corrupt => (Code::DataLoss, "corrupt cluster"),
-        R::NoClusterSize | R::MembersTooLarge(_) | R::TooManyAlarms(_) => {
+        R::NoClusterSize
+        | R::MembersTooLarge(_)
+        | R::TooManyAlarms(_)
+        | R::TooManyPermissions(_)
+        | R::TooManyRoles(_) => {
             return Status::failed_precondition(refusal.to_string());
         }
         R::Auth(refusal) => return auth(refusal),
