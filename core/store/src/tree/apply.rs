@@ -16,11 +16,14 @@ use crate::{
 };
 
 use super::event::Event;
-use super::view::{DirImage, FileOrDir, View};
+use super::view::{DirImage, FileOrDir, View, bounds_below};
 use super::{Condition, Op, Path, Refusal, Request, Write};
 
 /// Maximum changes of one [`expire`], unless a single directory has more.
 const EXPIRE_MAX: usize = 1000;
+
+/// A recursive deletion copies this many names at a time.
+const DELETED_AT_ONCE: usize = 1_024;
 
 /// The latest possible expiry, in the year 2262: etcd counts nanoseconds in 63 bits.
 const LAST_MS: u64 = i64::MAX as u64 / 1_000_000;
@@ -417,22 +420,32 @@ impl Tree<'_> {
 
     /// Deletes everything below a path, first keys, then directory entries, without events.
     fn delete_below(&mut self, path: &[u8], action: Action) {
-        // Collect first: the maps cannot change while they are scanned.
-        let view = self.view();
-        let keys: Vec<Key> = view.keys_below(path).map(|(key, _)| key.clone()).collect();
-        for key in &keys {
-            self.store.delete_key(self.batch, key, V2Event::covered(action));
+        let mut bounds = bounds_below(path);
+        loop {
+            // Collect first: the maps cannot change while they are scanned.
+            let keys = self.view().keys_between(&bounds).take(DELETED_AT_ONCE);
+            let keys: Vec<Key> = keys.map(|(key, _)| key.clone()).collect();
+            let Some(last) = keys.last() else { break };
+            bounds[0] = [&last[..], b"\0"].concat();
+            for key in &keys {
+                self.store.delete_key(self.batch, key, V2Event::covered(action));
+            }
         }
         self.delete_dirs_below(path, action);
     }
 
     fn delete_dirs_below(&mut self, path: &[u8], action: Action) {
-        let dirs = self.view().entries_below(path);
-        let dirs: Vec<_> =
-            dirs.map(|(key, dir)| (key.clone(), DirImage::of(dir).indexes())).collect();
         let v2_event = V2Event::covered(action);
-        for (key, indexes) in &dirs {
-            self.store.delete_dir(self.batch, key, v2_event, *indexes);
+        let mut bounds = bounds_below(path);
+        loop {
+            let dirs = self.view().entries_between(&bounds).take(DELETED_AT_ONCE);
+            let dirs: Vec<_> =
+                dirs.map(|(key, dir)| (key.clone(), DirImage::of(dir).indexes())).collect();
+            let Some((last, _)) = dirs.last() else { break };
+            bounds[0] = [&last[..], b"\0"].concat();
+            for (key, indexes) in &dirs {
+                self.store.delete_dir(self.batch, key, v2_event, *indexes);
+            }
         }
     }
 

@@ -152,8 +152,15 @@ impl<'a> View<'a> {
         &self,
         path: &[u8],
     ) -> impl Iterator<Item = (&'a Key, &'a KeyVersion)> + use<'a> {
+        self.keys_between(&bounds_below(path))
+    }
+
+    /// Live keys from `start` up to `end`, which is excluded.
+    pub(super) fn keys_between(
+        &self,
+        [start, end]: &[alloc::vec::Vec<u8>; 2],
+    ) -> impl Iterator<Item = (&'a Key, &'a KeyVersion)> + use<'a> {
         let at = self.at;
-        let [start, end] = bounds_below(path);
         let range = (Bound::Included(&start[..]), Bound::Excluded(&end[..]));
         let chains = self.store.keys.range_at(range, at);
         chains.filter_map(move |(key, chain)| Some((key, chain.live_at(at)?)))
@@ -164,8 +171,15 @@ impl<'a> View<'a> {
         &self,
         path: &[u8],
     ) -> impl Iterator<Item = (&'a Key, &'a DirVersion)> + use<'a> {
+        self.entries_between(&bounds_below(path))
+    }
+
+    /// Directory entries from `start` up to `end`, which is excluded.
+    pub(super) fn entries_between(
+        &self,
+        [start, end]: &[alloc::vec::Vec<u8>; 2],
+    ) -> impl Iterator<Item = (&'a Key, &'a DirVersion)> + use<'a> {
         let at = self.at;
-        let [start, end] = bounds_below(path);
         let range = (Bound::Included(&start[..]), Bound::Excluded(&end[..]));
         let chains = self.store.dirs.range_at(range, at);
         chains.filter_map(move |(key, chain)| Some((key, chain.live_at(at)?)))
