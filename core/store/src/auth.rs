@@ -190,6 +190,11 @@ impl Auth {
         &self.roles
     }
 
+    /// The number of users that have a role.
+    pub fn user_count_of(&self, role: &str) -> usize {
+        self.grants.users_of(role).count()
+    }
+
     /// The user's roles that exist; the role root always does.
     pub fn present_roles<'a>(&'a self, user: &'a User) -> impl Iterator<Item = &'a str> {
         user.roles.iter().filter(|role| *role == ROOT || self.roles.contains_key(role))

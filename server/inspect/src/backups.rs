@@ -21,6 +21,9 @@ use crate::handlers::InspectApi;
 /// A trial restore needs as much memory as the member's own state, so requests take turns.
 static TURN: Semaphore = Semaphore::const_new(1);
 
+/// The buffers of a trial restore for a frame and for a batch of its log, in bytes.
+const TRIAL_BUFFER_BYTES: u64 = 2 << 20;
+
 /// Shorter than the console's own timeout, after which it would blame this member.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -58,6 +61,9 @@ impl InspectApi<'_> {
             ));
         }
         let turn = TURN.acquire().await;
+        if request.verify {
+            self.memory.reserve(TRIAL_BUFFER_BYTES).await.map_err(status::no_memory)?;
+        }
         let node = self.api.node.clone();
         let ancestry = node.backups().ancestry().await;
         let state_bytes = if request.verify { self.api.view(Store::memory_bytes).await } else { 0 };

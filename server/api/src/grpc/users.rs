@@ -29,6 +29,8 @@ use quorate_node::{Linearized, LoginError};
 
 /// The field of the list in a response with users, roles or permissions.
 const LIST_FIELD: u32 = 2;
+/// The memory of a user's previous version while its role is being deleted, in bytes.
+const CHANGED_USER_BYTES: u64 = 200;
 
 fn admits_guests(store: &Store) -> bool {
     let auth = store.auth();
@@ -78,6 +80,9 @@ impl AuthApi<'_> {
             }
             AuthMethod::RoleDelete => {
                 let AuthRoleDeleteRequest { role: name } = decode(message)?;
+                // A deletion is never refused for memory.
+                let user_count = self.api.view(|store| store.auth().user_count_of(&name)).await;
+                self.memory.charge(CHANGED_USER_BYTES * user_count as u64);
                 Change::DeleteRole { name }
             }
             AuthMethod::RoleGrantPermission => grant_permission(decode(message)?)?,
