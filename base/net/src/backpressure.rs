@@ -7,35 +7,11 @@
 
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::task::{Poll, Waker};
+use std::task::Poll;
 
+use crate::gate::Gate;
 use crate::memory::CallMemory;
 use crate::turns::thread_turn;
-
-/// Whether the call that a connection is polling may continue a long read. Only the connection's
-/// task uses it.
-#[derive(Debug, Default)]
-pub(crate) struct Gate {
-    is_closed: AtomicBool,
-    waiting: Mutex<Vec<Waker>>,
-}
-
-impl Gate {
-    /// Runs `poll` such that it stops at [`response_room`]. Also returns the wakers that it has
-    /// left there, which the caller wakes when the response has room.
-    pub(crate) fn close_during<T>(&self, poll: impl FnOnce() -> T) -> (T, Vec<Waker>) {
-        self.is_closed.store(true, Relaxed);
-        let polled = poll();
-        self.is_closed.store(false, Relaxed);
-        (polled, std::mem::take(&mut *self.waiting()))
-    }
-
-    fn waiting(&self) -> MutexGuard<'_, Vec<Waker>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
 
 /// Waits for the other long reads of this thread, and then for [`response_room`]. A read that may
 /// wait needs [`while_room`], too.
@@ -55,7 +31,7 @@ pub fn has_response_room(memory: &CallMemory<'_>) -> bool {
 pub async fn response_room(memory: &CallMemory<'_>) {
     let opened = poll_fn(|context| {
         let Some(gate) = closed_gate(memory) else { return Poll::Ready(()) };
-        gate.waiting().push(context.waker().clone());
+        gate.wait(context.waker());
         Poll::Pending
     });
     opened.await;
@@ -81,12 +57,13 @@ fn closed_gate<'a>(memory: &'a CallMemory<'_>) -> Option<&'a Gate> {
         return None;
     }
     let gate = &memory.client().connection()?.gate;
-    gate.is_closed.load(Relaxed).then_some(gate)
+    gate.is_closed().then_some(gate)
 }
 
 #[cfg(test)]
 mod tests {
     use std::rc::Rc;
+    use std::task::Waker;
 
     use futures_util::stream::FuturesUnordered;
     use futures_util::{FutureExt as _, StreamExt as _};

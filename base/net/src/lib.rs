@@ -14,6 +14,7 @@ mod counters;
 pub mod dns;
 mod eviction;
 pub mod fast_path;
+mod gate;
 mod guard;
 mod http2;
 pub mod limits;

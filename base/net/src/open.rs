@@ -17,7 +17,7 @@ use quorate_metrics::Counter;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::AbortHandle;
 
-use crate::backpressure::Gate;
+use crate::gate::Gate;
 use crate::pool::Pool;
 use crate::timeouts::Stage;
 use crate::tls::{ProvedSecret, Secured, Stream, split};
