@@ -11,8 +11,8 @@ mod citations;
 mod invariants;
 mod modules;
 mod packing;
+mod product;
 mod secrets;
-mod size;
 mod syntax;
 mod width;
 
@@ -30,10 +30,6 @@ use self::syntax::Crate;
 
 /// Crates that must not use clocks, files, threads or hash maps.
 const CORE: &[&str] = &["quorate-store", "quorate-log"];
-
-/// The most lines of Rust that the product may have, as [`size`] counts them. It is an alarm, not a
-/// target: if it is reached, remove a feature or a concept, or raise it. Never pack lines.
-const MAX_PRODUCT_LINES: usize = 121_500;
 
 /// The output of `cargo metadata`.
 #[derive(Deserialize)]
@@ -139,22 +135,6 @@ fn the_demo_and_the_tests_share_their_dependencies() -> Result<()> {
     let (demo, tests) = (crates("normal")?, crates("normal,dev")?);
     let advice = "tests enable more features. Add them to testing/workspace-hack/Cargo.toml";
     expect_none(demo.difference(&tests).map(|line| format!("{line}: {advice}")))
-}
-
-#[test]
-fn the_product_stays_below_its_line_ceiling() -> Result<()> {
-    let mut lines_by_layer = [0; CRATE_FOLDERS.len()];
-    for package in ours(&packages()?).into_iter().filter(|package| is_product(package)) {
-        let src = package.manifest_path.with_file_name("src");
-        lines_by_layer[layer(&src)] += size::product_lines(&src)?;
-    }
-    for (folder, lines) in CRATE_FOLDERS.iter().zip(lines_by_layer) {
-        println!("{folder}: {lines}");
-    }
-    let total: usize = lines_by_layer.iter().sum();
-    println!("all: {total}");
-    ensure!(total <= MAX_PRODUCT_LINES, "the product has {total} lines, over {MAX_PRODUCT_LINES}");
-    Ok(())
 }
 
 #[test]

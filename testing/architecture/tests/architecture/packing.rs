@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::Result;
 use regex::Regex;
 
-use crate::size::product_code;
+use crate::product::product_code;
 
 /// Each pattern, and what to write instead.
 const PATTERNS: [(&str, &str); 4] = [

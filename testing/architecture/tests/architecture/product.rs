@@ -1,6 +1,5 @@
-//! Counts the product's lines of Rust.
+//! Extracts the product's Rust code.
 //!
-//! A line counts if it has code on it, so blank lines and comments are free. So are assertions.
 //! Items with `#[cfg(test)]` are left out, and so are the files that they declare.
 
 use std::collections::BTreeMap;
@@ -19,22 +18,7 @@ const TOKEN: &str = concat!(
     r#"|"(?:\\.|[^"\\])*"|'(?:\\.[^']*|[^'\\])'"#,
 );
 const TEST_ONLY: &str = r"#\[cfg\((?:all\()?test\b[^\]]*\]";
-const ASSERTION: &str = r"(?m)^ *(?:\w+_)?assert(?:_eq|_ne)?!";
 const MODULE: &str = r"mod (\w+);$";
-
-/// Returns the product lines in the `src` directory of a crate.
-pub(super) fn product_lines(src: &Path) -> Result<usize> {
-    let assertion = Regex::new(ASSERTION)?;
-    let mut lines = 0;
-    for mut code in product_code(src)?.into_values() {
-        while let Some(start) = assertion.find(&code).map(|found| found.start()) {
-            let end = start + item_length(&code[start..]);
-            code.replace_range(start..end, "");
-        }
-        lines += code.lines().filter(|line| !line.trim().is_empty()).count();
-    }
-    Ok(lines)
-}
 
 /// Returns the code of each file below `src`, without tests, comments and the text of literals.
 /// Lines keep their numbers.
@@ -95,21 +79,22 @@ fn children_of(file: &Path) -> PathBuf {
 mod tests {
     use std::fs;
 
-    use super::product_lines;
+    use super::product_code;
 
     #[test]
-    fn comments_blank_lines_assertions_and_tests_are_not_counted() {
+    fn comments_and_tests_are_left_out() {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir_all(dir.path().join("a/tests")).unwrap();
         for (name, text) in [
             ("lib.rs", "//! Header.\n\nmod a; // one\n/* two\nlines */\n#[cfg(test)]\nmod b;\n"),
             ("a.rs", "#[cfg(test)]\nfn f() {\n'}';\n}\nconst A: &str = \"\n// text\n\";\n"),
-            ("d.rs", "fn d() {\nassert!(\n    a,\n    \");\"\n);\ndebug_assert_eq!(a, b);\n}\n"),
             ("b.rs", "fn only_for_tests() {}\n"),
             ("a/c.rs", "fn g() {}\n#[cfg(all(test, unix))]\nmod tests {\nfn h() {}\n}\n"),
         ] {
             fs::write(dir.path().join(name), text).unwrap();
         }
-        assert_eq!(product_lines(dir.path()).unwrap(), 1 + 3 + 2 + 1);
+        let files = product_code(dir.path()).unwrap();
+        let lines = files.values().flat_map(|code| code.lines());
+        assert_eq!(lines.filter(|line| !line.trim().is_empty()).count(), 1 + 3 + 1);
     }
 }
