@@ -277,7 +277,8 @@ fn admission_9_users_do_not_fill_the_memory_beyond_what_keys_and_history_leave()
 fn admission_9_each_member_has_a_share_of_the_free_memory() {
     let mut voter = Voter { peers: 2, ..Voter::new() };
     assert_eq!(voter.propose(&add_large_role(34)), FULL);
-    assert_eq!(voter.propose(&add_large_role(33)), Ok(()));
+    // The allocator rounds the name up to 80 KiB, which is just below a third.
+    assert_eq!(voter.propose(&add_large_role(32)), Ok(()));
 }
 
 #[test]
