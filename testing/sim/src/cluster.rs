@@ -108,6 +108,10 @@ pub struct ClusterStats {
     pub watched: u64,
     /// Times that a worker acquired the lock, or a machine a place in the semaphore.
     pub locked: u64,
+    /// Times that a worker joined the lock's queue without searching it.
+    pub joined: u64,
+    /// Times that a worker found its predecessor in the history.
+    pub found_predecessors: u64,
     /// Successful writes by lock holders.
     pub written_locked: u64,
     /// Writes refused because the lock was lost.

@@ -78,21 +78,16 @@ impl Contender {
 
     /// The first request: joins the queue, or finds this lease's position in it.
     pub fn enter(&self) -> Txn {
-        let mut txn = self.join();
-        txn.then.push(Op::Oldest(self.prefix.clone()));
-        txn.otherwise.push(Op::Oldest(self.prefix.clone()));
-        txn
-    }
-
-    /// Like [`Self::enter`], but does not search the queue for its holder. That takes a further
-    /// request, and so suits a caller that has the store at hand.
-    pub fn join(&self) -> Txn {
-        let proposal = self.proposal.clone().unwrap_or_default();
+        let oldest = Op::Oldest(self.prefix.clone());
         Txn {
             when: vec![Compare::Created(self.key.clone(), 0)],
-            then: vec![Op::put(&self.key, proposal, self.lease)],
-            otherwise: vec![Op::Get(self.key.clone())],
+            then: vec![self.put(), oldest.clone()],
+            otherwise: vec![Op::Get(self.key.clone()), oldest],
         }
+    }
+
+    pub(super) fn put(&self) -> Op {
+        Op::put(&self.key, self.proposal.clone().unwrap_or_default(), self.lease)
     }
 
     /// The request after waiting. It checks whether the contender's key still exists, and which key
@@ -121,7 +116,9 @@ impl Contender {
     fn entered(&mut self, response: &TxnResponse) -> Next {
         let (existing, is_oldest) = match &response.rows[..] {
             [existing, Some(oldest)] => (existing, oldest.key == self.key),
-            [existing] => (existing, false),
+            // The two responses to `join`, which succeeds only behind another key.
+            [None] => (&None, false),
+            [] => return Next::Send(self.enter()),
             _ => return Next::Lost,
         };
         self.created = match existing {

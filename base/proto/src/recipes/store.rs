@@ -1,5 +1,5 @@
-//! Converts the requests and responses of recipes to and from the store's types, and finds a
-//! contender's predecessor in a store.
+//! Converts the requests and responses of recipes to and from the store's types, and lets a
+//! contender that has a store at hand join a long queue without searching it.
 
 use crate::convert;
 use bytes::Bytes;
@@ -8,10 +8,8 @@ use quorate_store::{KeyKind, KeyRange, Refusal, Reply, Revision, Store, TxnReply
 
 use crate::recipes::contender::{Contender, Next};
 use crate::recipes::prefix_end;
-use crate::recipes::txn::{Row, Txn, TxnResponse};
+use crate::recipes::txn::{Compare, Row, Txn, TxnResponse};
 
-/// A queue of up to this many keys is faster to search than the history.
-const SHORT_QUEUE_KEYS: usize = 32;
 /// How many revisions before a contender's own are searched for its predecessor, in each attempt.
 const SEARCHED_REVISIONS: [u64; 3] = [16, 256, 4_096];
 /// The most changes that one attempt visits.
@@ -28,16 +26,30 @@ impl Txn {
 }
 
 impl Contender {
-    /// Finds the key to wait for in the history before the contender's own key. In a long queue,
-    /// this saves [`Self::check`], which visits every key. After `None`, send that.
+    /// A replacement for [`Self::enter`], if `store` has more than `short_queue_keys` in the queue.
+    ///
+    /// It puts the key only if one of those still exists, so the contender cannot be the holder,
+    /// and no member searches the queue. Otherwise it has no effect, and [`Self::next`] returns
+    /// [`Self::enter`]. So `store` may be outdated. It does not test the right to read the queue.
+    pub fn join(&self, store: &Store, short_queue_keys: usize) -> Option<Txn> {
+        let other = store.scan(&below(&self.prefix), store.revision()).nth(short_queue_keys)?;
+        let other_created = other.version.create().to_wire();
+        let is_new = Compare::Created(self.key().clone(), 0);
+        let is_behind = Compare::Created(Bytes::copy_from_slice(other.key), other_created);
+        Some(Txn { when: vec![is_new, is_behind], ..Txn::always(self.put()) })
+    }
+
+    /// Finds the key to wait for in the history before the contender's own key, if the queue has
+    /// more than `short_queue_keys`. This saves [`Self::check`], which visits every key. After
+    /// `None`, send that.
     ///
     /// The result is always [`Next::Wait`] for an older key, so only a check grants the lock
     /// (RECIPE-1).
-    pub fn find_predecessor(&self, store: &Store) -> Option<Next> {
+    pub fn find_predecessor(&self, store: &Store, short_queue_keys: usize) -> Option<Next> {
         let created = Revision::from_wire(self.created)?;
         let is_queued = store.live_version(self.key()).is_some_and(|key| key.create() == created);
         let mut queue = store.scan(&below(&self.prefix), store.revision());
-        if !is_queued || queue.nth(SHORT_QUEUE_KEYS).is_none() {
+        if !is_queued || queue.nth(short_queue_keys).is_none() {
             return None;
         }
         for revisions in SEARCHED_REVISIONS {

@@ -44,13 +44,6 @@ const LEASE_S: i64 = 60;
 /// How many copies of a key a call keeps while it watches that, at most.
 const WATCHED_COPIES: u64 = 4;
 
-/// The state from which a step that only reads is answered.
-#[derive(Clone, Copy, Eq, PartialEq)]
-enum Consistency {
-    Linearizable,
-    Serializable,
-}
-
 /// The leader that an observer has last been sent.
 struct ObservedLeader {
     key: Bytes,
@@ -183,17 +176,16 @@ impl RecipeApi {
         txn: &Txn,
     ) -> Result<(ResponseHeader, TxnResponse), Status> {
         // Boxed, or each call that waits would have room for it.
-        Box::pin(self.run_step_with(memory, caller, txn, Consistency::Linearizable)).await
+        Box::pin(self.run_step_unboxed(memory, caller, txn)).await
     }
 
-    async fn run_step_with(
+    /// For a waiter's task, whose reservation follows from the size of its future.
+    async fn run_step_unboxed(
         &self,
         memory: &CallMemory<'_>,
         caller: &Caller,
         txn: &Txn,
-        consistency: Consistency,
     ) -> Result<(ResponseHeader, TxnResponse), Status> {
-        let is_serializable = consistency == Consistency::Serializable;
         // The step has no encoded request, so the size limit applies to the data that it writes.
         let written = txn.then.iter().map(|op| match op {
             Op::Put { key, value, .. } => key.len() + value.len(),
@@ -202,7 +194,7 @@ impl RecipeApi {
         let done = async {
             let requester = self.api.requester(caller).await?;
             let command = txn.command().map_err(status::refused)?;
-            self.api.transact(memory, &requester, written.sum(), is_serializable, command).await
+            self.api.transact(memory, &requester, written.sum(), false, command).await
         };
         let (header, reply) = done.await.map_err(without_code)?;
         Ok((header, TxnResponse::new(header.revision, reply)))

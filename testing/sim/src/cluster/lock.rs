@@ -10,9 +10,9 @@
 
 use bytes::Bytes;
 use quorate_planted::planted;
-use quorate_proto::recipes::{Contender, LockGrant, Next, Op, Txn, TxnResponse};
+use quorate_proto::recipes::{Contender, LockGrant, Next, Op, Txn, TxnResponse, below};
 use quorate_store::command::{Operation, RequestId};
-use quorate_store::{Outcome, Reply};
+use quorate_store::{Outcome, Reply, Store};
 
 use super::RenewalRequest;
 use super::{Cluster, ClusterPlan, ClusterStats};
@@ -27,11 +27,15 @@ const TTL_S: i64 = 3;
 const TTL_MS: u64 = 3000;
 /// Other clients use lower ids.
 const FIRST_LEASE: i64 = 1000;
+/// With so few workers, every queue has to count as long.
+const SHORT_QUEUE_KEYS: usize = 0;
 
 struct Workers {
     cluster: Cluster,
     next_lease: i64,
     writes: Vec<RequestId>,
+    /// The revisions at which [`Contender::join`] has put a key.
+    joins: Vec<u64>,
 }
 
 #[derive(Default)]
@@ -61,8 +65,12 @@ enum Step {
 /// # Panics
 /// If two workers hold the lock at once, or one writes without holding it.
 pub fn shared_lock(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
-    let mut workers =
-        Workers { cluster: Cluster::new(plan, trace), next_lease: FIRST_LEASE, writes: Vec::new() };
+    let mut workers = Workers {
+        cluster: Cluster::new(plan, trace),
+        next_lease: FIRST_LEASE,
+        writes: Vec::new(),
+        joins: Vec::new(),
+    };
     let mut all: Vec<Worker> = (0..WORKERS).map(|_| Worker::default()).collect();
     while workers.cluster.now_ms < workers.cluster.plan.faults_ms {
         workers.cluster.step();
@@ -76,6 +84,7 @@ pub fn shared_lock(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
     }
     workers.cluster.settle();
     workers.check_writes();
+    workers.check_joins();
     workers.cluster.end()
 }
 
@@ -153,11 +162,20 @@ impl Workers {
         worker.step = match (std::mem::take(&mut worker.step), outcome.result) {
             (Step::Out, Ok(_)) => {
                 let contender = Contender::lock(NAME, worker.lease);
-                let enter = contender.enter();
-                Step::In(contender, enter, now_ms)
+                let store = self.local_store(worker.lease);
+                let join = store.and_then(|store| contender.join(store, SHORT_QUEUE_KEYS));
+                let txn = join.unwrap_or_else(|| contender.enter());
+                Step::In(contender, txn, now_ms)
             }
-            (Step::In(mut contender, ..), Ok(Reply::Txn(reply))) => {
-                match contender.next(&TxnResponse::new(outcome.revision.to_wire(), reply)) {
+            (Step::In(mut contender, txn, _), Ok(Reply::Txn(reply))) => {
+                if reply.succeeded && !contender.has_entered() && txn != contender.enter() {
+                    self.joins.push(outcome.revision.get());
+                }
+                let mut next = contender.next(&TxnResponse::new(outcome.revision.to_wire(), reply));
+                if next == Next::Send(contender.check()) {
+                    next = self.find_predecessor(&contender, worker.lease).unwrap_or(next);
+                }
+                match next {
                     Next::Send(txn) => Step::In(contender, txn, now_ms),
                     Next::Wait { .. } => {
                         let look = contender.check();
@@ -173,6 +191,38 @@ impl Workers {
             // Its lease has expired, or an alarm is active.
             _ => Step::Out,
         };
+    }
+
+    /// The store, perhaps outdated, of the member whose Lock service runs the contender with this
+    /// lease; `None` for a worker that runs it as a client.
+    fn local_store(&self, lease: i64) -> Option<&Store> {
+        let awake = self.cluster.awake();
+        let id = awake.get(lease as usize % (awake.len() + 1))?;
+        Some(self.cluster.member(*id)?.state_machine.store())
+    }
+
+    /// Also compares the result with a search of the whole queue.
+    fn find_predecessor(&mut self, contender: &Contender, lease: i64) -> Option<Next> {
+        let store = self.local_store(lease)?;
+        let next = contender.find_predecessor(store, SHORT_QUEUE_KEYS)?;
+        let created = store.live_version(contender.key()).expect("it is in the queue").create();
+        let queue = store.scan(&below(&[NAME, b"/"].concat().into()), store.revision());
+        let older = queue.filter(|row| row.version.create() < created);
+        let predecessor = older.max_by_key(|row| row.version.create());
+        let key = Bytes::copy_from_slice(predecessor.expect("RECIPE-1: the holder waits").key);
+        assert_eq!(next, Next::Wait { key, from: store.revision().next().to_wire() });
+        self.cluster.stats.found_predecessors += 1;
+        Some(next)
+    }
+
+    /// Checks that a free lock is always granted by the txn that puts the holder's key.
+    fn check_joins(&mut self) {
+        for revision in &self.joins {
+            let files = self.cluster.ledger.model.files_at(*revision);
+            let contenders = files.keys().filter(|key| is_below(key, NAME));
+            assert!(contenders.count() > 1, "RECIPE-1: the holder has only joined at {revision}");
+        }
+        self.cluster.stats.joined = self.joins.len() as u64;
     }
 
     fn write(&mut self, grant: &LockGrant) {

@@ -173,6 +173,8 @@ fn a_leader_with_a_disputed_state_does_not_send_it() {
 #[test]
 fn a_lock_has_one_holder_and_fences_former_holders() {
     let (mut acquired, mut written, mut refused) = (0, 0, 0);
+    let mut joined = 0;
+    let mut found = 0;
     for seed in seeds(40) {
         let plan = match seed % 4 {
             3 => ClusterPlan::hunted(seed),
@@ -180,10 +182,14 @@ fn a_lock_has_one_holder_and_fences_former_holders() {
         };
         let (_, stats) = shared_lock(plan, Trace::Silent);
         acquired += stats.locked;
+        joined += stats.joined;
+        found += stats.found_predecessors;
         written += stats.written_locked;
         refused += stats.refused_unlocked;
     }
     assert!(acquired > threshold(50), "the lock was acquired {acquired} times");
+    assert!(joined > threshold(10), "{joined} workers joined without a search");
+    assert!(found > threshold(10), "{found} predecessors were found in the history");
     assert!(written > threshold(50), "lock holders wrote {written} times");
     assert!(refused > threshold(10), "{refused} writes were too late");
 }

@@ -21,14 +21,14 @@ use quorate_net::memory::{self, CallMemory, Client, Purpose, Reservation};
 use quorate_net::spawn_for_client;
 use quorate_node::{Node, Unavailable};
 use quorate_proto::etcdserverpb::{LeaseRevokeRequest, ResponseHeader};
-use quorate_proto::recipes::{Contender, LockGrant, Next, Txn};
+use quorate_proto::recipes::{Contender, LockGrant, Next, Txn, below};
 use quorate_store::Store;
 use quorate_store::auth::Rights;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 use tonic::Status;
 
-use super::{Consistency, RecipeApi, WATCHED_COPIES, point};
+use super::{RecipeApi, WATCHED_COPIES, point};
 use crate::grpc::status::{self, without_code};
 
 const RENEW_INTERVAL: Duration = Duration::from_secs(20);
@@ -40,8 +40,13 @@ const OTHER_BYTES: u64 = 5 << 10;
 /// The longest slash and lease that follow a lock's name in a key, in bytes.
 const KEY_SUFFIX_BYTES: u64 = 18;
 /// Waiters leave one part in this many of their user's share to other calls. Without that, the
-/// holder's Unlock could be refused.
-const SPARE_ONE_IN: u64 = 16;
+/// holder's Unlock could be refused. It is less than the margin that new calls have beyond a share,
+/// so that work which fills the share does not refuse waiters (MEMORY-1).
+const SPARE_ONE_IN: u64 = 32;
+/// The same for a call whose lock is free, so that a full queue does not refuse other locks.
+const FREE_LOCK_SPARE_ONE_IN: u64 = 128;
+/// A queue of up to this many keys is faster to search than the history.
+const SHORT_QUEUE_KEYS: usize = 32;
 
 /// What the caller holds, with the response's header; `None` if it lost its position in the queue.
 type Outcome = Result<Option<(ResponseHeader, LockGrant)>, Status>;
@@ -73,10 +78,11 @@ impl RecipeApi {
     ) -> Result<(i64, Option<(ResponseHeader, LockGrant)>), Status> {
         memory.make_resident().map_err(no_memory)?;
         let is_new = lease == 0;
-        // Both are boxed, because this future lasts for the whole wait.
+        // These are boxed, because this future lasts for the whole wait.
         let caller = Box::pin(self.identified(caller)).await?;
         let key_bytes = name.len() as u64 + KEY_SUFFIX_BYTES;
-        let reservation = reserve(memory, key_bytes).map_err(no_memory)?;
+        let is_free = Box::pin(self.is_free(name)).await;
+        let reservation = reserve(memory, key_bytes, is_free).map_err(no_memory)?;
         let lease = Box::pin(self.lease_or_new(memory, &caller, lease)).await?;
         let waiter = Box::new(Waiter {
             recipes: self.clone(),
@@ -93,6 +99,12 @@ impl RecipeApi {
         spawn_for_client(Box::pin(waiter.run(sender)));
         let stopped = |_| Err(without_code(status::unavailable(Unavailable::Stopped)));
         Ok((lease, receiver.await.unwrap_or_else(stopped)?))
+    }
+
+    /// Whether this member knows of no contender for `name`.
+    async fn is_free(&self, name: &[u8]) -> bool {
+        let queue = below(&[name, b"/"].concat().into());
+        self.api.view(|store| store.scan(&queue, store.revision()).next().is_none()).await
     }
 }
 
@@ -132,27 +144,27 @@ impl Waiter {
         }
     }
 
-    /// Puts the contender's key. Every member applies this txn, so it does not search the queue.
+    /// Puts the contender's key. Every member applies that txn, so it does not search a long queue.
     async fn enter(&mut self) -> Result<(ResponseHeader, Next), Status> {
-        // Only the txn with the search is refused for a user who may not read the queue.
-        let may_join = self.permit().await.is_ok();
-        let txn = if may_join { self.contender.join() } else { self.contender.enter() };
-        self.advance(&txn, Consistency::Linearizable).await
+        let join = self.recipes.api.view(|store| self.contender.join(store, SHORT_QUEUE_KEYS));
+        if let Some(join) = join.await
+            && self.permit().await.is_ok()
+        {
+            let (header, next) = self.advance(&join).await?;
+            if self.contender.has_entered() {
+                return Ok((header, next));
+            }
+        }
+        let enter = self.contender.enter();
+        self.advance(&enter).await
     }
 
     /// Takes the steps that follow the first txn, whose response has this `header`.
     async fn follow(&mut self, mut header: ResponseHeader, mut next: Next) -> Outcome {
-        // A state that has the first txn is as recent as that txn's response, so the first check
-        // needs no read index.
-        let mut consistency = Consistency::Linearizable;
         if next == Next::Send(self.contender.check()) {
-            let view = self.recipes.api.view(|store| {
-                if store.revision().to_wire() >= header.revision {
-                    consistency = Consistency::Serializable;
-                }
-                self.contender.find_predecessor(store)
-            });
-            next = view.await.unwrap_or(next);
+            let api = &self.recipes.api;
+            let wait = api.view(|store| self.contender.find_predecessor(store, SHORT_QUEUE_KEYS));
+            next = wait.await.unwrap_or(next);
         }
         loop {
             let txn = match next {
@@ -160,7 +172,6 @@ impl Waiter {
                 Next::Wait { key, from } => {
                     self.reserve_for_watching(&key)?;
                     self.wait(&key, from).await?;
-                    consistency = Consistency::Linearizable;
                     // A change is only a hint: an earlier waiter may have left without the lock
                     // being free.
                     self.contender.check()
@@ -168,20 +179,15 @@ impl Waiter {
                 Next::Acquired(grant) => return Ok(Some((header, grant))),
                 Next::Lost => return Ok(None),
             };
-            (header, next) = self.advance(&txn, consistency).await?;
+            (header, next) = self.advance(&txn).await?;
         }
     }
 
     /// Executes a txn. Its response may have another contender's value, which this one must not
     /// keep while it waits.
-    async fn advance(
-        &mut self,
-        txn: &Txn,
-        consistency: Consistency,
-    ) -> Result<(ResponseHeader, Next), Status> {
+    async fn advance(&mut self, txn: &Txn) -> Result<(ResponseHeader, Next), Status> {
         let memory = CallMemory::new(&self.client);
-        let (header, response) =
-            self.recipes.run_step_with(&memory, &self.caller, txn, consistency).await?;
+        let (header, response) = self.recipes.run_step_unboxed(&memory, &self.caller, txn).await?;
         Ok((header, self.contender.next(&response)))
     }
 
@@ -247,8 +253,7 @@ impl Waiter {
             }
         } else if let Some(txn) = self.contender.withdraw() {
             // If leaving the queue fails, the key is deleted when its lease expires.
-            let consistency = Consistency::Linearizable;
-            let _ = self.recipes.run_step_with(&memory, &self.caller, &txn, consistency).await;
+            let _ = self.recipes.run_step_unboxed(&memory, &self.caller, &txn).await;
         }
     }
 }
@@ -264,7 +269,11 @@ async fn renew(node: Node, lease: Option<i64>) -> ! {
 }
 
 /// Reserves the memory of a waiter whose key has `key_bytes` (WAITER-1).
-fn reserve(memory: &CallMemory<'_>, key_bytes: u64) -> Result<Reservation, memory::Refusal> {
+fn reserve(
+    memory: &CallMemory<'_>,
+    key_bytes: u64,
+    is_free: bool,
+) -> Result<Reservation, memory::Refusal> {
     // The allocator rounds up.
     let task_bytes = (future_bytes(Waiter::run) + size_of::<Waiter>()) as u64 * 9 / 8;
     // It watches two keys. The reservation of a long request covers their copies already.
@@ -273,7 +282,8 @@ fn reserve(memory: &CallMemory<'_>, key_bytes: u64) -> Result<Reservation, memor
     let client = memory.client();
     let mut reservation = client.reservation(Purpose::Resident);
     let bytes = task_bytes + OTHER_BYTES + copied_bytes;
-    reservation.try_resize_with_spare(bytes, client.share_bytes() / SPARE_ONE_IN)?;
+    let spare_one_in = if is_free { FREE_LOCK_SPARE_ONE_IN } else { SPARE_ONE_IN };
+    reservation.try_resize_with_spare(bytes, client.share_bytes() / spare_one_in)?;
     Ok(reservation)
 }
 

@@ -115,6 +115,29 @@ fn lock_is_granted_in_order_with_rising_fencing_tokens() {
     });
 }
 
+/// Clients use the header's revision as a fencing token, and a further step could fail.
+#[test]
+fn lock_that_is_free_or_held_by_the_same_lease_is_granted_without_a_further_read() {
+    block_on(async {
+        let member = Member::start().await;
+        let client = Client::new(&member, 1).await;
+        let mut locks = LockClient::new(client.channel.clone());
+        let request = LockRequest { name: "l".into(), lease: client.lease };
+        let reads = member.node.metrics().ranges.get();
+        let first = locks.lock(request.clone()).await.expect("it is free").into_inner();
+        assert_eq!(first.header.expect("a header").revision, first.create_revision);
+        let mut kv = KvClient::new(client.channel.clone());
+        for number in 0..40 {
+            kv.put(grpc::put(format!("l/waiter{number}"), "")).await.expect("a put");
+        }
+        let again = locks.lock(request).await.expect("its lease holds it").into_inner();
+        assert_eq!(again.create_revision, first.create_revision);
+        assert_eq!(member.node.metrics().ranges.get(), reads);
+        drop((client, locks, kv));
+        member.stop().await;
+    });
+}
+
 #[test]
 fn cancelled_lock_call_leaves_the_queue() {
     block_on(async {

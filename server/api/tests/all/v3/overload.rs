@@ -253,6 +253,8 @@ fn waiters_beyond_the_pool_are_refused_and_the_others_get_the_lock_in_order() {
         // Only the first waiters have read the whole queue.
         let scans = member.node.metrics().ranges.get() - reads;
         assert!(scans < 50, "{scans} scans");
+        let other_lock = LockRequest { name: "other".into(), lease: 0 };
+        locks.lock(other_lock).await.expect("there is memory for a lock that is free");
 
         queue.sort_by_key(|waiter| waiter.create_revision);
         for waiter in &queue[1..60] {
