@@ -141,10 +141,14 @@ impl Balance {
         }
         // Input cannot wait, so some of it is accepted even while other holds use up the share.
         let is_exempt = purpose.is_arriving() && purpose_bytes <= share / 16;
-        // Nor can a new call, and small ones must be served while large work fills the share.
-        // Output exists already: without room for a shared buffer, it would count for each client.
-        let has_margin = matches!(purpose, Purpose::Resident | Purpose::Output);
-        let margin = if has_margin { share / 16 } else { 0 };
+        let margin = match purpose {
+            // Nor can a new call, and small ones must be served while large work fills the share.
+            Purpose::Resident => share / 16,
+            // Without room for a shared buffer, it would count for each client. It must leave a
+            // part of that margin to new calls.
+            Purpose::Output => share / 32,
+            Purpose::Input | Purpose::Renewal | Purpose::Work => 0,
+        };
         is_exempt || self.total().saturating_add(bytes) <= share.saturating_add(margin)
     }
 }

@@ -50,9 +50,10 @@ impl ClientUse {
         }
     }
 
-    /// Whether it is overdue, and holds enough to be disconnected for that.
+    /// Whether it is overdue, and holds enough to be disconnected for that. Any shared buffer is
+    /// enough: each of many clients could keep another short one.
     fn is_stalled(self) -> bool {
-        self.overdue_holds > 0 && self.bytes + self.shared_bytes >= MIN_REVOKED_BYTES
+        self.overdue_holds > 0 && (self.bytes >= MIN_REVOKED_BYTES || self.shared_bytes > 0)
     }
 }
 

@@ -43,12 +43,12 @@ pub(crate) struct Hold {
     pub(crate) awaits_client_since_ms: Option<u64>,
     /// Whether a tick has found that [`Self::due_ms`] has passed.
     pub(crate) is_overdue: bool,
-    pub(crate) waiter: Option<Waiter>,
+    pub(crate) waiter: Option<PendingClaim>,
 }
 
 /// A claim that has no answer yet.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Waiter {
+pub(crate) struct PendingClaim {
     pub(crate) claim: Claim,
     /// Until when it keeps later calls back; `None` once they may pass it.
     pub(crate) turn_end_ms: Option<u64>,

@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use quorate_planted::planted;
 
 use crate::account::{Owner, Purpose, Refusal};
-use crate::hold::{Claim, Hold, HoldId, SharedBuffer, Waiter};
+use crate::hold::{Claim, Hold, HoldId, PendingClaim, SharedBuffer};
 use crate::owners::Accounts;
 use crate::steps;
 use crate::timers::Timers;
@@ -122,7 +122,7 @@ impl Ledger {
         if let Err(refusal) = self.check_size(hold, claim.bytes.saturating_add(claim.held_bytes)) {
             return self.events.push(Event::Refused(id, refusal));
         }
-        let waiter = Waiter { claim, turn_end_ms: Some(now_ms + TURN_MS) };
+        let waiter = PendingClaim { claim, turn_end_ms: Some(now_ms + TURN_MS) };
         self.update(id, |hold| hold.waiter = Some(waiter));
         self.schedule();
     }

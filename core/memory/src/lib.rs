@@ -22,8 +22,9 @@
 //!    once for the pool and once for each owner, until the last of their holds is closed. Each
 //!    client that keeps it alive can be disconnected for it.
 //!
-//! MEMORY-1: no hold is granted beyond the capacity or its owner's share. Only input, renewals,
-//!     resident memory and output may exceed these, by a sixteenth each.
+//! MEMORY-1: no hold is granted beyond the capacity or its owner's share. Only input, renewals
+//!     and resident memory may exceed these, by a sixteenth each. Shared buffers may use the first
+//!     half of the margin for resident memory.
 //! MEMORY-2: a call that waits is granted or refused by its deadline, and never waits for calls
 //!     that wait for it.
 //! MEMORY-3: a client is disconnected only if it is overdue while others lack memory, or if the

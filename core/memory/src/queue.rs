@@ -2,7 +2,7 @@
 
 use alloc::collections::BTreeMap;
 
-use crate::hold::{HoldId, Waiter};
+use crate::hold::{HoldId, PendingClaim};
 use crate::size_tree::SizeTree;
 
 /// The sizes of the claims, oldest hold first.
@@ -15,7 +15,7 @@ pub(crate) struct Queue {
 }
 
 impl Queue {
-    pub(crate) fn add(&mut self, id: HoldId, waiter: Waiter) {
+    pub(crate) fn add(&mut self, id: HoldId, waiter: PendingClaim) {
         if waiter.turn_end_ms.is_some() {
             self.in_turn.insert(id, waiter.claim.bytes);
         } else {

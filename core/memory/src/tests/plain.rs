@@ -6,7 +6,7 @@ use core::cmp::Reverse;
 
 use crate::account::Balance;
 use crate::clients::MIN_REVOKED_BYTES;
-use crate::hold::{Hold, Waiter};
+use crate::hold::{Hold, PendingClaim};
 use crate::totals::SHORTAGE_MS;
 use crate::{Claim, Event, HoldId, Owner, Purpose, Refusal, SharedBuffer, TURN_MS};
 
@@ -45,7 +45,8 @@ impl PlainLedger {
         if let Err(refusal) = self.check_size(id, claim.bytes + claim.held_bytes) {
             return self.events.push(Event::Refused(id, refusal));
         }
-        self.change(id).waiter = Some(Waiter { claim, turn_end_ms: Some(self.now_ms + TURN_MS) });
+        self.change(id).waiter =
+            Some(PendingClaim { claim, turn_end_ms: Some(self.now_ms + TURN_MS) });
         self.schedule();
     }
 
@@ -114,7 +115,7 @@ impl PlainLedger {
         balance
     }
 
-    pub(super) fn waiters(&self, group: &Group) -> Vec<(HoldId, Waiter)> {
+    pub(super) fn waiters(&self, group: &Group) -> Vec<(HoldId, PendingClaim)> {
         self.members(group).filter_map(|(id, hold)| Some((*id, hold.waiter?))).collect()
     }
 
@@ -136,12 +137,12 @@ impl PlainLedger {
         group.as_ref().map_or(self.capacity, |owner| owner.share(self.capacity))
     }
 
-    fn fits(&self, group: &Group, waiter: &Waiter) -> bool {
+    fn fits(&self, group: &Group, waiter: &PendingClaim) -> bool {
         self.balance(group).has_room(Purpose::Work, waiter.claim.bytes, self.limit(group))
     }
 
     /// An owner's waiters, up to the first that has its turn.
-    fn candidates(&self, owner: &Owner) -> Vec<(HoldId, Waiter)> {
+    fn candidates(&self, owner: &Owner) -> Vec<(HoldId, PendingClaim)> {
         let mut waiters = self.waiters(&Some(owner.clone()));
         if let Some(first) = waiters.iter().position(|(_, waiter)| waiter.turn_end_ms.is_some()) {
             waiters.truncate(first + 1);
@@ -205,7 +206,7 @@ impl PlainLedger {
     }
 
     /// The candidates that fit into their owners' shares, in the order in which they are served.
-    fn contenders(&self) -> Vec<(HoldId, Waiter)> {
+    fn contenders(&self) -> Vec<(HoldId, PendingClaim)> {
         let mut owners: Vec<Owner> = self.owners().into_iter().collect();
         owners.sort_by_cached_key(|owner| {
             let group = Some(owner.clone());
@@ -220,7 +221,7 @@ impl PlainLedger {
         contenders
     }
 
-    fn next_in_line(&self) -> Option<(HoldId, Waiter)> {
+    fn next_in_line(&self) -> Option<(HoldId, PendingClaim)> {
         let mut contenders = self.contenders().into_iter();
         contenders.find(|(_, waiter)| waiter.turn_end_ms.is_some() || self.fits(&None, waiter))
     }
@@ -259,7 +260,7 @@ impl PlainLedger {
         let mut excess_bytes = self.balance(group).total().saturating_sub(limit + limit / 4);
         let mut chosen = Vec::new();
         for (id, client) in clients {
-            let is_large = client.bytes + client.shared_bytes >= MIN_REVOKED_BYTES;
+            let is_large = client.bytes >= MIN_REVOKED_BYTES || client.shared_bytes > 0;
             let has_much_output = client.output_bytes >= MIN_REVOKED_BYTES;
             if client.is_overdue && is_large || excess_bytes > 0 && has_much_output {
                 excess_bytes = excess_bytes.saturating_sub(client.bytes);
