@@ -24,7 +24,7 @@ use tokio::sync::watch;
 
 use crate::http2::Serving;
 use crate::limits::Role;
-use crate::memory::{CallMemory, Client, ConnectionCharge};
+use crate::memory::{CallMemory, Client, ConnectionCharge, ConnectionUsage};
 use crate::open::{Counted, OpenConnection};
 use crate::output::{self, Buffered, Paced};
 use crate::port::{Handler, Port, shutdown};
@@ -217,7 +217,11 @@ impl<H: Handler> Connection<H> {
                 }
                 // PACING-2: so far, hyper has only filled the buffer.
                 output.write_out(context);
-                charge.update(0, output.len() as u64, 0, open.sent_bytes.get());
+                charge.update(ConnectionUsage {
+                    unsent_bytes: output.len() as u64,
+                    sent_bytes: open.sent_bytes.get(),
+                    ..ConnectionUsage::default()
+                });
                 served.map_err(io::Error::other)
             });
             served.await

@@ -36,7 +36,9 @@ use quorate_planted::test_assert;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::limits::Role;
-use crate::memory::{ALLOWANCE_BYTES, CallMemory, Client, ConnectionCharge, Purpose};
+use crate::memory::{
+    ALLOWANCE_BYTES, CallMemory, Client, ConnectionCharge, ConnectionUsage, Purpose,
+};
 use crate::open::Counted;
 use crate::port::{CallResponse, Handler, Port};
 use crate::tls::{ClientCertificate, Stream};
@@ -205,10 +207,12 @@ impl<'a, H: Handler> Serving<'a, H> {
     }
 
     fn update_charge(&mut self) {
-        let unsent_bytes = self.http2.short_bytes() as u64;
-        let shared_bytes = self.http2.reserved_bytes() as u64;
-        let sent_bytes = self.stream.open.sent_bytes.get();
-        self.charge.update(self.call_bytes, unsent_bytes, shared_bytes, sent_bytes);
+        self.charge.update(ConnectionUsage {
+            call_bytes: self.call_bytes,
+            unsent_bytes: self.http2.short_bytes() as u64,
+            reserved_bytes: self.http2.reserved_bytes() as u64,
+            sent_bytes: self.stream.open.sent_bytes.get(),
+        });
     }
 
     /// Whether calls must wait until the client has read responses.

@@ -26,7 +26,7 @@ mod reservation;
 
 pub use crate::pool::Usage;
 pub use call::{CallMemory, json_bytes};
-pub(crate) use connection::ConnectionCharge;
+pub(crate) use connection::{ConnectionCharge, ConnectionUsage};
 pub use quorate_memory::{Purpose, Refusal};
 pub use reservation::{Client, Reservation, Room};
 

@@ -224,6 +224,12 @@ impl Connection {
         self.sending.reserved_bytes + self.sending.output.reserved_bytes
     }
 
+    /// Whether flow control lets a stream send `len` bytes now.
+    pub fn fits_windows(&self, stream: u32, len: usize) -> bool {
+        let state = self.streams.get(&stream);
+        state.is_some_and(|state| state.sendable.min(self.sending.window) >= len as i64)
+    }
+
     /// Whether the client has enlarged this stream's window, which shows that it reads the data.
     pub fn is_being_read(&self, stream: u32) -> bool {
         let state = self.streams.get(&stream);

@@ -13,7 +13,7 @@ use quorate_http2::{Connection, Reason};
 use super::body::BodySender;
 use super::convert;
 use super::wakers::CallWaker;
-use crate::memory::{CallMemory, Client};
+use crate::memory::{ALLOWANCE_BYTES, CallMemory, Client};
 use crate::{Counters, panics};
 
 /// Maximum number of pieces of one response that are sent before other calls are polled.
@@ -203,6 +203,16 @@ impl<'a> Call<'a> {
     }
 }
 
+/// Whether a shared piece would count against the pool if it had no reservation of its own. A short
+/// one that the client takes at once does not, and so needs no lock of the pool.
+fn needs_reservation(http2: &Connection, stream: u32, piece: &[u8]) -> bool {
+    if piece.len() as u64 >= ALLOWANCE_BYTES {
+        return true;
+    }
+    let unsent_bytes = (http2.short_bytes() + piece.len()) as u64;
+    2 * unsent_bytes >= ALLOWANCE_BYTES && !http2.fits_windows(stream, piece.len())
+}
+
 impl Sending<'_> {
     /// Sends pieces while there is room. Ready after the last one.
     fn poll(&mut self, http2: &mut Connection, stream: u32, context: &mut Context<'_>) -> Poll<()> {
@@ -227,8 +237,8 @@ impl Sending<'_> {
             let ended = match frame.into_data() {
                 Ok(data) => {
                     let ended = self.body.is_end_stream();
-                    if self.memory.is_piece_shared() {
-                        http2.reserved_data(stream, self.memory.hand_over(data), ended);
+                    if self.memory.is_piece_shared() && needs_reservation(http2, stream, &data) {
+                        http2.reserved_data(stream, self.memory.hand_over_reserved(data), ended);
                     } else {
                         http2.data(stream, self.memory.hand_over(data), ended);
                     }

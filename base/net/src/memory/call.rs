@@ -33,7 +33,7 @@ pub struct CallMemory<'a> {
 /// What the handles of a call have in common. One task uses them all, so the lock is uncontended.
 #[derive(Default)]
 struct Shared {
-    /// Whether the next piece has anything to end, so that a short one needs no lock.
+    /// Whether `reserved` is present, so that a short one needs no lock.
     has_reserved: AtomicBool,
     /// See [`CallMemory::note_shared_piece`].
     is_piece_shared: AtomicBool,
@@ -224,6 +224,11 @@ impl<'a> CallMemory<'a> {
         })
     }
 
+    /// Whether the last [`Self::cover`] has failed with [`Refusal::Busy`].
+    pub fn lacks_room(&self) -> bool {
+        self.update_existing(|call| call.room.is_short()).unwrap_or(false)
+    }
+
     /// Waits in turn for the memory that [`Self::cover`] has lacked, if any.
     ///
     /// # Errors
@@ -242,12 +247,11 @@ impl<'a> CallMemory<'a> {
     }
 
     /// Notes that other calls may send the same buffer as the next piece of the response, so that
-    /// it counts only once. The piece must be from [`Client::try_share`], or be a long one for
-    /// which the call has reserved memory.
+    /// it counts only once. A long piece must be from [`Client::try_share`], or the call must have
+    /// reserved memory for it.
+    #[inline]
     pub fn note_shared_piece(&self) {
-        let shared = self.shared.get_or_init(Arc::default);
-        shared.is_piece_shared.store(true, Relaxed);
-        shared.has_reserved.store(true, Relaxed);
+        self.shared.get_or_init(Arc::default).is_piece_shared.store(true, Relaxed);
     }
 
     #[inline]
@@ -261,12 +265,23 @@ impl<'a> CallMemory<'a> {
         if piece.len() as u64 >= ALLOWANCE_BYTES {
             piece = self.charge_output(piece);
         }
-        if let Some(shared) = self.shared.get()
-            && shared.has_reserved.load(Relaxed)
-        {
-            shared.release();
+        if let Some(shared) = self.shared.get() {
+            shared.is_piece_shared.store(false, Relaxed);
+            if shared.has_reserved.load(Relaxed) {
+                shared.release();
+            }
         }
         piece
+    }
+
+    /// Like [`Self::hand_over`] for a shared piece, but a short one gets a reservation, too.
+    #[cold]
+    pub(crate) fn hand_over_reserved(&self, piece: Bytes) -> Bytes {
+        let piece = self.hand_over(piece);
+        if piece.len() as u64 >= ALLOWANCE_BYTES {
+            return piece;
+        }
+        self.client.share_until_read(piece)
     }
 
     #[cold]
@@ -311,7 +326,6 @@ impl Shared {
     #[cold]
     fn release(&self) {
         self.has_reserved.store(false, Relaxed);
-        self.is_piece_shared.store(false, Relaxed);
         *self.lock() = None;
     }
 

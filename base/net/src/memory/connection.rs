@@ -17,6 +17,17 @@ pub(crate) struct ConnectionCharge {
     due_bytes: Option<u64>,
 }
 
+/// What a connection has after a poll.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ConnectionUsage {
+    pub(crate) call_bytes: u64,
+    /// The short responses of its calls, and the part of them that has reservations of its own.
+    pub(crate) unsent_bytes: u64,
+    pub(crate) reserved_bytes: u64,
+    /// All that it has sent since it began.
+    pub(crate) sent_bytes: u64,
+}
+
 impl ConnectionCharge {
     pub(crate) fn new(client: &Client) -> Self {
         Self {
@@ -47,30 +58,23 @@ impl ConnectionCharge {
         self.calls.try_resize(call_bytes).is_ok()
     }
 
-    /// Call this after each poll. The calls have `call_bytes`, their short responses
-    /// `unsent_bytes`, of which `shared_bytes` have reservations of their own. The connection has
-    /// sent `sent_bytes` since it began.
+    /// Call this after each poll.
     #[inline]
-    pub(crate) fn update(
-        &mut self,
-        call_bytes: u64,
-        unsent_bytes: u64,
-        shared_bytes: u64,
-        sent_bytes: u64,
-    ) {
+    pub(crate) fn update(&mut self, usage: ConnectionUsage) {
         // After most polls, everything was sent, and nothing is reserved.
-        let counted_bytes = unsent_bytes | self.calls.bytes() | self.output.bytes();
+        let counted_bytes = usage.unsent_bytes | self.calls.bytes() | self.output.bytes();
         if counted_bytes != 0 || self.due_bytes.is_some() {
-            self.resize(call_bytes, unsent_bytes, shared_bytes, sent_bytes);
+            self.resize(usage);
         }
     }
 
-    fn resize(&mut self, call_bytes: u64, unsent_bytes: u64, shared_bytes: u64, sent_bytes: u64) {
+    fn resize(&mut self, usage: ConnectionUsage) {
+        let ConnectionUsage { call_bytes, unsent_bytes, reserved_bytes, sent_bytes } = usage;
         if call_bytes + ALLOWANCE_BYTES <= self.calls.bytes() {
             self.calls.shrink(if call_bytes < ALLOWANCE_BYTES { 0 } else { call_bytes });
         }
         // Their buffers double.
-        let bytes = 2 * (unsent_bytes - shared_bytes);
+        let bytes = 2 * (unsent_bytes - reserved_bytes);
         if bytes.abs_diff(self.output.bytes()) >= ALLOWANCE_BYTES {
             if self.output.bytes() == 0 {
                 // The client may have logged in since the last charge.

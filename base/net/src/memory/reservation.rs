@@ -228,7 +228,7 @@ impl Client {
         Ok(Reservation::attach(reservation, buffer.clone()))
     }
 
-    /// Like [`Self::try_share`], for a buffer that the client has reserved already. From now on,
+    /// Like [`Self::try_share`], for a buffer that cannot be refused any more. From now on,
     /// only the client can end it, by reading.
     pub(super) fn share_until_read(&self, buffer: Bytes) -> Bytes {
         let identity = identity(&buffer);
@@ -349,6 +349,10 @@ impl Room {
             Ok(()) | Err(Refusal::TooLarge { .. }) => RoomState::Ready,
         };
         resized
+    }
+
+    pub(super) fn is_short(&self) -> bool {
+        matches!(self.state, RoomState::Short(_))
     }
 
     /// Gives up what is reserved, and waits for all that the last attempt has lacked, if anything.

@@ -155,7 +155,7 @@ fn calls_are_refused_beyond_three_quarters_of_the_pool_until_others_end() {
     assert!(first.admits_calls(12 * MIB));
     assert!(second.admits_calls(ALLOWANCE_BYTES - 1));
     assert!(!second.admits_calls(MIB));
-    first.update(0, 0, 0, 0);
+    first.update(ConnectionUsage::default());
     assert!(second.admits_calls(MIB));
     assert_eq!(pool.reserved_bytes(), MIB);
 }

@@ -12,6 +12,7 @@ use quorate_member::{Purged, StateMachine};
 use quorate_net::backpressure::{response_room, while_room};
 use quorate_net::memory::CallMemory;
 use quorate_net::turns::thread_turn;
+use quorate_planted::test_assert;
 use quorate_store::auth::Refusal;
 use quorate_store::{
     Alarm, CostLimits, MemoryRefusal, ReadError, Revision, Store, ValueError, Values,
@@ -177,6 +178,8 @@ impl Reader {
                 else {
                     return polled;
                 };
+                // Without memory to wait for, this loop would never yield.
+                test_assert!(memory.lacks_room(), "only `cover` makes a read busy");
                 lacks_memory = true;
             }
         });

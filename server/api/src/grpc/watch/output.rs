@@ -1,8 +1,9 @@
 //! Encodes the responses of a Watch stream as gRPC messages, and joins them into chunks.
 //!
-//! The first stream that needs an event reserves memory to encode it. The others send the same
-//! buffer, which counts once for all of them. A stream of the gateway writes a text of its own, and
-//! so reserves memory for each event.
+//! The first stream that needs a long event reserves memory to encode it. The others send the same
+//! buffer, which counts once for all of them. A shorter event needs no reservation, unless its
+//! connection cannot send it. A stream of the gateway writes a text of its own, and so reserves
+//! memory for each event.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -66,17 +67,17 @@ pub(super) struct Outgoing {
 /// Bytes that are sent as one piece.
 pub(super) struct Chunk {
     pub(super) bytes: Bytes,
-    pub(super) sharing: Sharing,
+    /// Whether other streams may send the same buffer.
+    pub(super) is_shared: bool,
+    /// The part of [`Outgoing::room`] that it frees.
+    room_bytes: u64,
 }
 
-/// Whether a chunk counts for this stream alone.
-#[derive(Clone, Copy, Eq, PartialEq)]
-pub(super) enum Sharing {
-    Never,
-    /// A long event in [`Outgoing::room`], which other streams may send, too.
-    OnceTaken,
-    /// An event that was shared when it was found in the cache, and so takes no room.
-    Already,
+impl Chunk {
+    /// A chunk that only this stream sends.
+    fn new(bytes: Bytes) -> Self {
+        Self { room_bytes: bytes.len() as u64, bytes, is_shared: false }
+    }
 }
 
 /// Output for the metrics.
@@ -147,7 +148,7 @@ impl Output for Encoder<'_> {
         let mut shared = None;
         let bytes = self.cache.event(source, self.hubs.pause_count(), |len, cached| {
             memory_bytes = self.out.memory_bytes(len);
-            if len >= SHARED_BYTES
+            if memory_bytes > ALLOWANCE_BYTES
                 && let Some(event) = cached
                 && let Some(event) = self.out.try_share(event, batch_bytes + memory_bytes)
             {
@@ -216,14 +217,12 @@ impl Outgoing {
 
     /// The chunk for an event that is not copied.
     fn chunk(&self, event: &Event) -> Chunk {
-        let sharing = if event.memory_bytes == EVENT_BYTES {
-            Sharing::Already
-        } else if event.bytes.len() >= PIECE_BYTES && !self.is_converted {
-            Sharing::OnceTaken
-        } else {
-            Sharing::Never
-        };
-        Chunk { bytes: event.bytes.clone(), sharing }
+        let len = event.bytes.len();
+        Chunk {
+            bytes: event.bytes.clone(),
+            is_shared: len >= SHARED_BYTES && !self.is_converted,
+            room_bytes: event.memory_bytes.min(len as u64),
+        }
     }
 
     /// Gives back the memory of the chunk that was `taken`. The stream keeps events of
@@ -234,10 +233,7 @@ impl Outgoing {
         taken: Option<&Chunk>,
         event_bytes: u64,
     ) {
-        let taken_bytes = match taken {
-            Some(chunk) if chunk.sharing != Sharing::Already => chunk.bytes.len(),
-            _ => 0,
-        };
+        let taken_bytes = taken.map_or(0, |chunk| chunk.room_bytes);
         let bytes = self.room.bytes();
         if self.is_empty() {
             if self.is_converted && taken_bytes > 0 {
@@ -246,9 +242,7 @@ impl Outgoing {
             }
             self.room.reservation().shrink(event_bytes);
         } else if !self.is_converted {
-            self.room
-                .reservation()
-                .shrink(bytes.saturating_sub(taken_bytes as u64).max(event_bytes));
+            self.room.reservation().shrink(bytes.saturating_sub(taken_bytes).max(event_bytes));
         }
     }
 
@@ -276,7 +270,7 @@ impl Outgoing {
             {
                 piece.extend_from_slice(&next.bytes);
             }
-            chunk.bytes = piece.into();
+            chunk = Chunk::new(piece.into());
         }
         if self.chunks.is_empty() {
             self.chunks.shrink_to(KEPT_CHUNKS);
@@ -341,7 +335,7 @@ impl Outgoing {
     fn cut(&mut self) {
         let buffer = std::mem::take(&mut self.buffer);
         if !buffer.is_empty() {
-            self.chunks.push_back(Chunk { bytes: buffer.freeze(), sharing: Sharing::Never });
+            self.chunks.push_back(Chunk::new(buffer.freeze()));
         }
     }
 }

@@ -24,7 +24,7 @@ use quorate_stream::{Create, Next, Request, WatchLimits, WatchStream};
 use tokio::time::{Instant, Interval, MissedTickBehavior, timeout};
 use tonic::Status;
 
-use super::output::{Chunk, Encoder, Outgoing, Sharing};
+use super::output::{Chunk, Encoder, Outgoing};
 use crate::grpc::messages::Messages;
 use crate::grpc::{Api, limits, status, unary};
 
@@ -226,15 +226,16 @@ impl HttpBody for WatchBody {
         if this.out.room.bytes() > 0 {
             this.out.release(&this.memory, chunk.as_ref(), this.stream.event_bytes());
         }
-        if let Some(Chunk { bytes: chunk, sharing }) = chunk {
-            if sharing != Sharing::Never {
+        if let Some(Chunk { bytes: chunk, is_shared, .. }) = chunk {
+            if is_shared {
                 this.memory.note_shared_piece();
             }
             if let Some(call) = &this.call {
                 this.out.count(call);
             }
             // `WakesItself`: the connection does not poll again unless this body asks for it.
-            if !is_idle || !this.out.is_empty() {
+            // Sending a chunk also cancels the call's wait for memory, which must begin again.
+            if !is_idle || !this.out.is_empty() || this.lacks_memory {
                 // A short chunk has used up the budget, so other clients come first.
                 if has_worked && chunk.len() < WatchLimits::CHUNK_BYTES / 2 {
                     this.waker.get(context).wake_by_ref()

@@ -1,5 +1,7 @@
 //! Responses to clients that do not read are limited, and arrive once they read.
 
+use std::fs::File;
+use std::path::Path;
 use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
@@ -10,7 +12,7 @@ use h2::RecvStream;
 use h2::client::{Builder, ResponseFuture, SendRequest};
 use prost::Message;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
-use quorate_proto::etcdserverpb::{RangeResponse, request_op};
+use quorate_proto::etcdserverpb::{RangeResponse, WatchCreateRequest, request_op};
 use quorate_testkit::grpc;
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
@@ -54,16 +56,21 @@ async fn put(client: &mut KvClient<Channel>, key: &str, len: usize) {
 }
 
 const OUTPUT_METRIC: &str = "quorate_memory_reserved_bytes{purpose=\"output\"} ";
+const WAITING_METRIC: &str = "quorate_memory_waiting_requests ";
 
 /// The memory of the responses that clients have not read, in bytes, from the metrics.
 async fn buffered(member: &Member) -> usize {
+    metric(member, OUTPUT_METRIC).await
+}
+
+async fn metric(member: &Member, prefix: &str) -> usize {
     let (mut sender, _ended) = super::http2::connect(member).await;
     let request = Request::get("http://localhost/metrics").body(());
     let (response, _) = sender.send_request(request.expect("a request"), true).expect("open");
     let text = grpc::read_body(response.await.expect("an answer").into_body()).await;
     let text = String::from_utf8(text).expect("text");
     let mut lines = text.lines();
-    let value = lines.find_map(|line| line.strip_prefix(OUTPUT_METRIC));
+    let value = lines.find_map(|line| line.strip_prefix(prefix));
     value.expect("the metric").parse().expect("a number")
 }
 
@@ -302,7 +309,6 @@ fn an_event_counts_once_for_all_watchers_until_the_last_has_read_it() {
                 read_from_each(streams, 1_000).await;
             }
             for (mut streams, widen) in connections {
-                // The first watcher of a short event counts it twice more, for its connection.
                 let bytes = buffered(&member).await;
                 assert!((value_bytes..4 * value_bytes).contains(&bytes), "{bytes} bytes");
                 widen.send(2 << 20).expect("it is connected");
@@ -312,6 +318,82 @@ fn an_event_counts_once_for_all_watchers_until_the_last_has_read_it() {
                 tokio::task::yield_now().await;
             }
         }
+        member.stop().await;
+    });
+}
+
+/// A reservation would take the pool's lock twice for each watcher.
+#[test]
+fn a_short_event_needs_no_reservation_within_the_allowance_of_its_connection() {
+    block_on(async {
+        let member = Member::start().await;
+        let mut connections = Vec::new();
+        for _ in 0..3 {
+            connections.push(narrow_watchers(&member, "key", 1).await);
+        }
+        put(&mut KvClient::new(member.channel().await), "key", 10_000).await;
+        for (streams, _) in &mut connections {
+            read_from_each(streams, 1_000).await;
+        }
+        assert_eq!(buffered(&member).await, 0);
+        drop(connections);
+        member.stop().await;
+    });
+}
+
+/// Reads `key` without taking the responses, until a call waits for memory. Dropping the result
+/// frees the pool.
+async fn fill_pool(member: &Member, key: &'static str, value_bytes: usize) -> impl Sized + use<> {
+    const READS: usize = 10;
+    let range = grpc::range(key);
+    let mut connections = Vec::new();
+    while metric(member, WAITING_METRIC).await == 0 {
+        if buffered(member).await >= connections.len() * READS * value_bytes {
+            let (mut sender, widen) = connect_narrow(member).await;
+            let unread: Vec<_> = (0..READS).map(|_| send(&mut sender, "Range", &range)).collect();
+            connections.push((unread, sender, widen));
+        }
+    }
+    connections
+}
+
+/// Drops all files below `path` from the page cache.
+fn evict(path: &Path) {
+    if let Ok(entries) = path.read_dir() {
+        entries.flatten().for_each(|entry| evict(&entry.path()));
+    } else if let Ok(file) = File::open(path) {
+        quorate_os::evict(&file);
+    }
+}
+
+/// The step that sends `created` also finds that there is no memory for the values on the disk.
+#[test]
+fn a_watch_that_begins_while_the_pool_is_full_replays_once_there_is_memory() {
+    const EVENTS: usize = 40;
+    const FILLER_BYTES: usize = 70_000;
+    block_on(async {
+        let member = Member::start_with(|config| config.member.memory_limit_bytes = Some(32 << 20));
+        let member = member.await;
+        let mut kv = KvClient::new(member.channel().await);
+        put(&mut kv, "filler", FILLER_BYTES).await;
+        for _ in 0..EVENTS {
+            put(&mut kv, "watched", 20_000).await;
+        }
+        evict(&member.node.config().data_dir);
+        let connections = fill_pool(&member, "filler", FILLER_BYTES).await;
+
+        let watcher = WatchCreateRequest { start_revision: 1, ..grpc::watcher("watched") };
+        let responses = grpc::open_watch(member.client.address.port(), watcher, false).await;
+        let mut responses = responses.expect("a stream");
+        assert!(responses.message().await.expect("no error").expect("a response").created);
+        drop(connections);
+        let mut events = 0;
+        while events < EVENTS {
+            let response = timeout(Duration::from_secs(60), responses.message()).await;
+            let response = response.expect("the watch does not hang").expect("no error");
+            events += response.expect("a response").events.len();
+        }
+        drop(responses);
         member.stop().await;
     });
 }
