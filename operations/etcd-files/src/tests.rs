@@ -100,7 +100,8 @@ fn tombstone(revision: u64, key: &str) -> (Vec<u8>, Vec<u8>) {
 }
 
 fn auth_items(auth: &quorate_store::Auth) -> [KeyValues; 3] {
-    crate::users::items(auth).map(Iterator::collect)
+    use crate::users::{head_items, role_items, user_items};
+    [head_items(auth), role_items(auth).collect(), user_items(auth).collect()]
 }
 
 /// SNAPSHOT-2

@@ -6,6 +6,7 @@ use quorate_proto::convert;
 use quorate_store::Auth;
 use quorate_store::auth::{Role, User};
 
+use super::bolt::KeyValues;
 use super::buckets::{AUTH_ENABLED, AUTH_REVISION, AUTH_V2_GUESTS};
 
 #[derive(Clone, PartialEq, Message)]
@@ -31,10 +32,10 @@ struct RoleRow {
 /// Keys and values that are encoded one at a time.
 pub(crate) type Items<'a> = Box<dyn Iterator<Item = (Vec<u8>, Vec<u8>)> + 'a>;
 
-/// The items of the buckets `auth`, `authRoles` and `authUsers`.
-pub(crate) fn items(auth: &Auth) -> [Items<'_>; 3] {
+/// The items of the bucket `auth`.
+pub(crate) fn head_items(auth: &Auth) -> KeyValues {
     if *auth == Auth::default() {
-        return std::array::from_fn(|_| Box::new(std::iter::empty()) as Items<'_>);
+        return Vec::new();
     }
     let is_enabled = vec![u8::from(auth.is_enabled())];
     let revision = auth.revision().to_be_bytes().to_vec();
@@ -43,6 +44,11 @@ pub(crate) fn items(auth: &Auth) -> [Items<'_>; 3] {
     if auth.has_guests() {
         head.push((AUTH_V2_GUESTS.to_vec(), revision));
     }
+    head
+}
+
+/// The items of the bucket `authRoles`.
+pub(crate) fn role_items(auth: &Auth) -> Items<'_> {
     let roles = auth.roles().iter().map(|(name, role)| {
         let row = RoleRow {
             name: name.into(),
@@ -53,6 +59,11 @@ pub(crate) fn items(auth: &Auth) -> [Items<'_>; 3] {
         };
         (name.into(), row.encode_to_vec())
     });
+    Box::new(roles)
+}
+
+/// The items of the bucket `authUsers`.
+pub(crate) fn user_items(auth: &Auth) -> Items<'_> {
     let users = auth.users().iter().map(|(name, user)| {
         let no_password = UserAddOptions { no_password: true };
         let row = UserRow {
@@ -63,7 +74,7 @@ pub(crate) fn items(auth: &Auth) -> [Items<'_>; 3] {
         };
         (name.into(), row.encode_to_vec())
     });
-    [Box::new(head.into_iter()), Box::new(roles), Box::new(users)]
+    Box::new(users)
 }
 
 /// Decodes a value of `authRoles`.

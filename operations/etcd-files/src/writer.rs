@@ -204,14 +204,13 @@ impl<S: Source> Content<S> {
     }
 
     fn items(&self, table: Table) -> Items<'_> {
-        let [_, roles, users] = users::items(&self.header.head.auth);
         match table {
             Table::Leases => {
                 let rows = self.ttl_leases.rows_with(&self.header);
                 Box::new(rows.map(|row| (row.id.to_be_bytes().to_vec(), row.encode_to_vec())))
             }
-            Table::Roles => roles,
-            Table::Users => users,
+            Table::Roles => users::role_items(&self.header.head.auth),
+            Table::Users => users::user_items(&self.header.head.auth),
         }
     }
 
@@ -350,10 +349,9 @@ fn all_buckets(header: &SnapshotHeader) -> [(&'static [u8], Bucket); 11] {
     let alarms = head.alarms.iter();
     let alarms = alarms.map(|(alarm, _)| (convert::alarm(alarm).encode_to_vec(), Vec::new()));
     let members = head.members.iter().map(buckets::member);
-    let [auth, ..] = users::items(&head.auth);
     [
         (buckets::ALARM, sorted(alarms)),
-        (buckets::AUTH, Bucket::InMemory(auth.collect())),
+        (buckets::AUTH, Bucket::InMemory(users::head_items(&head.auth))),
         (buckets::AUTH_ROLES, Bucket::Generated(Table::Roles)),
         (buckets::AUTH_USERS, Bucket::Generated(Table::Users)),
         // Without a cluster version, etcd of any version accepts the file and sets its own.
