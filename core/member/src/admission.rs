@@ -52,7 +52,7 @@ use quorate_store::auth::MAX_GROWTH_FACTOR;
 use quorate_store::command::{Proposal, RequestId};
 use quorate_store::{
     AlarmBy, AlarmKind, Cost, CostLimits, Operation, Refusal, ReplicatedState, Requester, Store,
-    UnixMs,
+    UnixMs, mirror,
 };
 
 use crate::maintenance::{KindSizes, MemoryUse, Space, StateLimits, limits_cluster};
@@ -257,6 +257,11 @@ impl Admission {
         host: &impl Host,
     ) -> Option<Step> {
         let Some(growth_bytes) = write.operation.growth_bytes() else {
+            if has_too_many_leases(write.operation, state, host) {
+                // As any write that is too large, it raises no alarm.
+                let refusal = Step::Refuse(Rejection::Store(Refusal::NoSpace));
+                return Some(self.catch_up(write).unwrap_or(refusal));
+            }
             let refusal = state.check_fixed_limits(write.operation).err()?;
             return Some(Step::Refuse(Rejection::Store(refusal)));
         };
@@ -397,6 +402,19 @@ fn free_auth_bytes(state: &ReplicatedState, host: &impl Host) -> u64 {
     }
     let reserved_bytes = MemoryUse::keys_share(state_bytes) / AUTH_PART_OF_MEMORY;
     reserved_bytes.saturating_sub(store.auth().memory_bytes())
+}
+
+/// Whether a write is a mirror's list of leases that does not fit into the memory of a voter.
+/// `apply` accepts such a list during an alarm, so [`Operation::growth_bytes`] cannot count it.
+fn has_too_many_leases(operation: &Operation, state: &ReplicatedState, host: &impl Host) -> bool {
+    let Operation::Mirror(mirror::Change::Leases(leases)) = operation else {
+        return false;
+    };
+    let Some(state_bytes) = host.voter_state_bytes() else {
+        return false;
+    };
+    let store = state.store();
+    store.lease_list_growth_bytes(leases) > host.limits().memory_room(store, state_bytes).free_bytes
 }
 
 /// Whether a write renews a v2 TTL, and only the quota has no space for it (ADMISSION-8).

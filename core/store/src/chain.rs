@@ -264,16 +264,27 @@ impl<V: Versioned> Chain<V> {
     pub(crate) fn push(&mut self, version: V) -> u64 {
         assert!(self.newest.revision() < version.revision(), "CHAIN-1: versions of a key rise");
         let previous = core::mem::replace(&mut self.newest, version);
-        let mut growth_bytes = 0;
-        let len = self.older.len();
-        if len == self.older.capacity() {
-            // Doubling would leave up to half of the memory of all versions unused.
-            let count = (len / 4).max(1);
-            self.older.reserve_exact(count);
-            growth_bytes = Self::list_bytes(len + count) - Self::list_bytes(len);
-        }
+        let growth_bytes = self.push_bytes();
+        self.older.reserve_exact(self.new_slots());
         self.older.push(Some(previous));
         growth_bytes
+    }
+
+    /// By how much the next [`Self::push`] grows [`Self::older_bytes`].
+    #[inline]
+    pub(crate) fn push_bytes(&self) -> u64 {
+        match self.new_slots() {
+            0 => 0,
+            count => Self::list_bytes(self.older.len() + count) - self.older_bytes(),
+        }
+    }
+
+    /// The slots that the next [`Self::push`] adds to the list.
+    #[inline]
+    fn new_slots(&self) -> usize {
+        let len = self.older.len();
+        // Doubling would leave up to half of the memory of all versions unused.
+        if len == self.older.capacity() { (len / 4).max(1) } else { 0 }
     }
 
     /// The memory of the list of older versions, with its unused capacity, in bytes.

@@ -2,10 +2,10 @@
 
 use alloc::collections::BTreeSet;
 
+use crate::chain::Chain;
 use crate::command::{Op, Put};
 use crate::memory::{
-    CHANGE_MEMORY_BYTES, DEADLINE_BYTES, FIRST_LEASE_KEY_BYTES, LEASE_KEY_BYTES, VERSION_BYTES,
-    key_entry_bytes, key_memory_bytes,
+    CHANGE_MEMORY_BYTES, DEADLINE_BYTES, FIRST_LEASE_KEY_BYTES, LEASE_KEY_BYTES, key_entry_bytes,
 };
 use crate::{
     ExpiresBy, Expiry, InlineValue, KeyVersion, Store, V2Event, Value, ValueAt, VersionFields,
@@ -16,14 +16,18 @@ use crate::{
 pub struct MemoryGrowth {
     /// To [`Store::live_memory_bytes`]. Negative if they delete more than they create.
     pub live_bytes: i64,
-    /// To that and the history together, until a compaction. This estimate is rather high.
+    /// To that and the history together, until a compaction. Each change counts with its
+    /// average size.
     pub total_bytes: u64,
+    /// Whether one of the writes is a put. A full memory never refuses deletions alone.
+    pub has_put: bool,
 }
 
 impl core::ops::AddAssign for MemoryGrowth {
     fn add_assign(&mut self, other: Self) {
         self.live_bytes += other.live_bytes;
         self.total_bytes += other.total_bytes;
+        self.has_put |= other.has_put;
     }
 }
 
@@ -43,7 +47,8 @@ impl MemoryForecast {
             Op::DeleteRange(delete) => {
                 for (key, version) in store.live_in(&delete.range) {
                     growth.live_bytes -= live_bytes(key, version).cast_signed();
-                    growth.total_bytes += VERSION_BYTES + CHANGE_MEMORY_BYTES;
+                    let list_bytes = store.keys.get(key).map_or(0, Chain::push_bytes);
+                    growth.total_bytes += list_bytes + CHANGE_MEMORY_BYTES;
                 }
             }
             Op::Txn(txn) => txn.success.iter().for_each(|inner| growth += self.add(store, inner)),
@@ -63,11 +68,14 @@ impl MemoryForecast {
         }
         let old_bytes = previous.map_or(0, |previous| live_bytes(&put.key, previous));
         // A deleted key keeps its entry until its tombstone is purged.
-        let has_entry = store.keys.get(&put.key).is_some();
-        let shared_bytes = if has_entry { key_memory_bytes(&put.key) } else { 0 };
+        let added_bytes = match store.keys.get(&put.key) {
+            Some(chain) => new_bytes - key_entry_bytes(&put.key) + chain.push_bytes(),
+            None => new_bytes,
+        };
         MemoryGrowth {
             live_bytes: new_bytes.cast_signed() - old_bytes.cast_signed(),
-            total_bytes: new_bytes - shared_bytes + CHANGE_MEMORY_BYTES,
+            total_bytes: added_bytes + CHANGE_MEMORY_BYTES,
+            has_put: true,
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::{ClusterTime, LeaseTime};
 
 /// Maximum leases of a block.
 const MAX_BLOCK: usize = 64;
-/// A block grows by this many leases at a time, and has at most twice as many unused places.
+/// A block grows by this many leases at a time, and has at most twice as many unused slots.
 const GROWTH: usize = 4;
 
 /// Leases, ordered by id.
@@ -61,7 +61,10 @@ impl LeaseTimes {
         }
         let block = Arc::make_mut(&mut blocks[number]);
         let position = match position {
-            Ok(position) => return block[position] = lease,
+            Ok(position) => {
+                block[position] = lease;
+                return;
+            }
             Err(position) => position,
         };
         self.len += 1;

@@ -212,7 +212,9 @@ pub use lease_times::LeaseTimes;
 pub use load::{Loader, key_versions};
 pub use member::{ClusterSize, MemberChange, MemberInfo, Role, StorageId};
 pub use membership::Membership;
-pub use memory::{CHANGE_MEMORY_BYTES, LEASE_TIMER_MEMORY_BYTES, key_memory_bytes};
+pub use memory::{
+    CHANGE_MEMORY_BYTES, LEASE_COPY_MEMORY_BYTES, LEASE_TIMER_MEMORY_BYTES, key_memory_bytes,
+};
 pub use quorate_memory::Refusal as MemoryRefusal;
 pub use range::{Bounds, KeyEnd, KeyRange};
 pub use read::{RangeRows, ReadError, Row};

@@ -11,14 +11,16 @@ use crate::{DirVersion, ExpiresBy, KeyVersion, VersionFields};
 
 /// A key's name, and its share of a block of the key map, without its bytes and its version.
 const KEY_BYTES: u64 = 36;
-/// The place of a key's newest version in that block, or that of the first older one in its list.
-pub(crate) const VERSION_BYTES: u64 = 48;
-/// The same for a directory.
+/// The slot of a key's newest version in that block, or of the first older version in its list.
+const VERSION_BYTES: u64 = 48;
+/// The slot of a directory's newest version.
 const DIR_VERSION_BYTES: u64 = 68;
 /// Approximate memory of a version's entry in the list of changes, in bytes.
 pub const CHANGE_MEMORY_BYTES: u64 = 13;
 /// A lease, and its entry in the list that walks share.
 pub(crate) const LEASE_BYTES: u64 = 144;
+/// What a walk holds for each lease once the store has changed all blocks of that list, in bytes.
+pub const LEASE_COPY_MEMORY_BYTES: u64 = 48;
 /// The timer that a member keeps for each lease, in bytes. The store counts it with the lease.
 pub const LEASE_TIMER_MEMORY_BYTES: u64 = 144;
 /// The first key of a lease allocates a node for eleven.
@@ -60,13 +62,13 @@ pub fn key_memory_bytes(key: &[u8]) -> u64 {
     KEY_BYTES + key.len() as u64
 }
 
-/// A key with the place of its newest version.
+/// A key with the slot of its newest version.
 #[inline]
 pub(crate) fn key_entry_bytes(key: &[u8]) -> u64 {
     key_memory_bytes(key) + VERSION_BYTES
 }
 
-/// The same for a directory.
+/// A directory with the slot of its newest version.
 pub(crate) fn dir_entry_bytes(path: &[u8]) -> u64 {
     key_memory_bytes(path) + DIR_VERSION_BYTES
 }

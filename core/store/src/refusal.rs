@@ -79,14 +79,15 @@ pub enum Refusal {
     /// still work.
     #[error("database space exceeded")]
     NoSpace,
-    /// The quota is full, and the Kubernetes objects under this prefix may not grow. Only the
-    /// admission of a member says this, and the next.
+    /// The quota is full, and the Kubernetes objects under this prefix may not grow. Only
+    /// admission returns it.
     #[error(
         "database space exceeded: the quota is full, so {0} may not grow. Delete some of these \
          objects, or raise --quota-backend-bytes. Other kinds, small updates and deletions still work"
     )]
     KindFull(alloc::string::String),
-    /// What is left of the reserve beyond the quota is for more important writes.
+    /// What is left of the reserve beyond the quota is for more important writes. Only admission
+    /// returns it.
     #[error(
         "database space exceeded: the quota and most of its reserve are used, and the rest is kept \
          for Leases and Nodes. Delete objects, or raise --quota-backend-bytes"
@@ -129,14 +130,13 @@ pub enum Refusal {
     /// The cluster has the maximum number of learners.
     #[error("too many learners")]
     TooManyLearners,
-    /// The members would take more than this many bytes of memory. Only the admission of a member
-    /// says this, and the next.
+    /// The members would take more than this many bytes of memory. Only admission returns it.
     #[error(
         "the names and URLs of all members would exceed {0} bytes: use fewer or shorter URLs, or \
          remove members"
     )]
     MembersTooLarge(u64),
-    /// This many alarms are raised already.
+    /// This many alarms are raised already. Only admission returns it.
     #[error("{0} alarms are raised already: clear some with `quoratectl alarm disarm`")]
     TooManyAlarms(usize),
     /// The member is a voter already, or a replica.

@@ -19,6 +19,7 @@
 //! Source: docs/decisions/027-undo.md.
 
 mod cache;
+mod growth;
 mod plan;
 mod planner;
 mod revert;
@@ -120,7 +121,7 @@ impl InspectApi<'_> {
         }
         let first = plan.step_at(next_key).expect("the plan was made or chosen for this key");
         if is_preview {
-            let needed_space = Some(self.needed_space(&plan, first).await);
+            let needed_space = Some(self.needed_space(&plan, first, options.keep_newer).await);
             return Ok(UndoResponse { needed_space, ..response });
         }
         plan.check_overrides(options)?;
@@ -130,7 +131,7 @@ impl InspectApi<'_> {
                  `in_steps` to write them in several, which is not atomic",
             ));
         }
-        self.check_space(&plan, first, later_space).await?;
+        self.check_space(&plan, first, options.keep_newer, later_space).await?;
         self.write(&plan, first, options, response).await
     }
 

@@ -8,7 +8,8 @@
 //! MAINTENANCE-7: history that does not fit into the memory is compacted. Only live keys that do
 //!     not fit raise the alarm, and a large excess of history that cannot be compacted.
 //! MAINTENANCE-9: steps that fit into a [`MemoryRoom`] raise no alarm by themselves, and keys that
-//!     fitted before their deletion fit again, unless the history must be kept.
+//!     fitted before their deletion fit again, unless the history must be kept. Deletions alone
+//!     need no room.
 //!
 //! Source: docs/decisions/006-full-disk.md.
 
@@ -56,6 +57,10 @@ impl MemoryRoom {
         for step in steps {
             sum += step;
             peak_live_bytes = sum.live_bytes.max(peak_live_bytes);
+        }
+        if !sum.has_put {
+            // Their tombstones take memory, but only a deletion lets a compaction free a key.
+            return 0;
         }
         if self.counts_history { sum.total_bytes } else { peak_live_bytes.cast_unsigned() }
     }
@@ -130,7 +135,7 @@ mod tests {
 
     #[test]
     fn maintenance_9_steps_need_room_for_their_peak_or_for_all_their_history() {
-        let growth = |live_bytes| MemoryGrowth { live_bytes, total_bytes: 1_000 };
+        let growth = |live_bytes| MemoryGrowth { live_bytes, total_bytes: 1_000, has_put: true };
         let needed = |counts_history, steps: [i64; 3]| {
             let room = MemoryRoom::new(&Store::default(), 8_000, counts_history);
             assert_eq!(room.free_bytes, 7_000);
@@ -139,5 +144,14 @@ mod tests {
         assert_eq!(needed(false, [500, 200, -700]), 700);
         assert_eq!(needed(false, [-700, 500, 100]), 0);
         assert_eq!(needed(true, [-700, 500, 100]), 3_000);
+    }
+
+    #[test]
+    fn maintenance_9_deletions_alone_need_no_room() {
+        let room = MemoryRoom { free_bytes: 0, counts_history: true };
+        let deletion = MemoryGrowth { live_bytes: -100, total_bytes: 60, has_put: false };
+        let put = MemoryGrowth { live_bytes: 100, total_bytes: 110, has_put: true };
+        assert_eq!(room.needed_bytes([deletion, deletion].into_iter()), 0);
+        assert_eq!(room.needed_bytes([put, deletion].into_iter()), 170);
     }
 }

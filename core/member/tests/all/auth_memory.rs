@@ -248,6 +248,24 @@ fn admission_9_the_users_of_a_mirror_must_fit() {
 }
 
 #[test]
+fn the_leases_of_a_mirror_must_fit_unless_they_replace_as_many() {
+    let copy = |ids: std::ops::Range<i64>| {
+        Operation::Mirror(mirror::Change::Leases(ids.map(|id| (id, 60)).collect()))
+    };
+    let no_space = Err(Rejection::Store(Refusal::NoSpace));
+    let mut voter = Voter::new();
+    let complete_at = quorate_store::Revision::FIRST;
+    voter.enqueue(&Operation::Mirror(mirror::Change::Begin { source: 1, complete_at, attempt: 0 }));
+    voter.apply();
+    assert_eq!(voter.propose(&copy(1..1_000)), no_space);
+    assert_eq!(voter.propose(&copy(1..800)), Ok(()));
+    voter.apply();
+    voter.max_keys_bytes /= 2;
+    assert_eq!(voter.propose(&copy(1..801)), no_space);
+    assert_eq!(voter.propose(&copy(1_001..1_800)), Ok(()));
+}
+
+#[test]
 fn admission_9_users_do_not_fill_the_memory_beyond_what_keys_and_history_leave() {
     let mut voter = Voter::new();
     for number in 0..2_000 {

@@ -91,7 +91,8 @@ impl Operation {
 }
 
 impl Put {
-    fn growth_bytes(&self) -> u64 {
+    /// The bytes that it adds to the quota.
+    pub fn growth_bytes(&self) -> u64 {
         VERSION_BYTES + (self.key.len() + self.value.bytes.len()) as u64
     }
 }

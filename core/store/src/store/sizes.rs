@@ -1,5 +1,7 @@
 //! The size of the store in the quota and in memory.
 
+use alloc::collections::BTreeSet;
+
 use super::Store;
 use crate::memory::{ALARM_BYTES, DEADLINE_BYTES, LEASE_BYTES, LEASE_TIMER_MEMORY_BYTES};
 use crate::{Key, KeyVersion, Revision};
@@ -35,7 +37,17 @@ impl Store {
         self.live_memory + lease_bytes + expiry_bytes + self.auth.memory_bytes()
     }
 
-    /// The same for the changes, all other versions, and the deleted keys.
+    /// What a mirror's list of ids and TTLs adds to [`Self::live_memory_bytes`]. The list replaces
+    /// all leases that have no keys.
+    pub fn lease_list_growth_bytes(&self, list: &[(i64, i64)]) -> u64 {
+        let mut ids: BTreeSet<i64> = list.iter().map(|(id, _)| *id).collect();
+        let with_keys = self.leases.iter().filter(|(_, lease)| !lease.keys.is_empty());
+        ids.extend(with_keys.map(|(id, _)| *id));
+        let added_count = ids.len().saturating_sub(self.leases.len());
+        added_count as u64 * (LEASE_BYTES + LEASE_TIMER_MEMORY_BYTES)
+    }
+
+    /// The memory of the changes, all other versions, and the deleted keys.
     pub fn history_memory_bytes(&self) -> u64 {
         self.memory - self.live_memory
             + self.history.memory_bytes()

@@ -7,8 +7,9 @@ mod dimensions;
 use bytes::Bytes;
 use quorate_store::command::{Op, Operation, Proposal, RequestId, UNDO_ID_FORMAT};
 use quorate_store::{
-    Alarm, AlarmBy, AlarmKind, ClusterTime, Command, LEASE_TIMER_MEMORY_BYTES, LogPosition,
-    MemberChange, MemoryForecast, MemoryGrowth, Refusal, ReplicatedState, Requester, UnixMs,
+    Alarm, AlarmBy, AlarmKind, ClusterTime, Command, LEASE_COPY_MEMORY_BYTES,
+    LEASE_TIMER_MEMORY_BYTES, LeaseTime, LeaseTimes, LogPosition, MemberChange, MemoryForecast,
+    MemoryGrowth, Refusal, ReplicatedState, Requester, UnixMs,
 };
 
 use self::dimensions::{DIMENSIONS, Dimension, add_member, delete, grant, key, put, txn};
@@ -129,9 +130,68 @@ fn a_forecast_has_the_growth_of_new_changed_deleted_and_restored_keys() {
         let store = site.state.store();
         assert_eq!(growth.live_bytes, store.live_memory_bytes().cast_signed() - live_before);
         let total_bytes = store.memory_bytes() - total_before;
-        // A later version of a key may find room in its list.
+        // The forecast ignores the keys that leave a lease.
         let expected = total_bytes / 20 * 19..2 * total_bytes;
         assert!(expected.contains(&growth.total_bytes), "{growth:?}, {total_bytes}");
+    }
+}
+
+/// A state with `key_count` keys, each of which has `version_count` versions.
+fn with_versions(key_count: u64, version_count: u64) -> Site {
+    let mut site = Site::default();
+    for number in 0..key_count * version_count {
+        site.apply(&Operation::Put(put(key(number % key_count), 0)));
+    }
+    site
+}
+
+#[test]
+fn a_forecast_has_the_growth_of_full_lists_of_versions() {
+    let deletions = (0..200).map(|number| Op::DeleteRange(delete(key(number))));
+    let puts = (0..200).map(|number| Op::Put(put(key(number), 0)));
+    // A restart leaves no free slot in any list.
+    let rows = rows(&with_versions(200, 100).state, 1_000);
+    for operations in [deletions.collect::<Vec<_>>(), puts.collect()] {
+        let mut site = Site { state: load(&rows).expect("a walk's rows"), ..Site::default() };
+        let bytes_before = site.state.memory_bytes();
+        let has_put = matches!(operations[0], Op::Put(_));
+        let mut forecast = MemoryForecast::default();
+        let mut growth = MemoryGrowth::default();
+        for operation in &operations {
+            growth += forecast.add(site.state.store(), operation);
+        }
+        site.apply(&txn(operations));
+        let bytes = site.state.memory_bytes() - bytes_before;
+        assert!(bytes > 200 * 400, "the lists have grown: {bytes}");
+        assert!(growth.total_bytes.abs_diff(bytes) <= bytes / 10, "{growth:?}, {bytes}");
+        assert_eq!(growth.has_put, has_put);
+    }
+}
+
+/// A member that starts has no requests yet, and the memory for them is as large as the state's.
+#[test]
+fn loading_a_state_with_all_its_history_takes_less_than_twice_its_memory() {
+    for (key_count, version_count) in [(20_000, 1), (1_000, 20)] {
+        let rows = rows(&with_versions(key_count, version_count).state, 1_000);
+        let (state, peak_bytes) = measure_peak(|| load(&rows).expect("a walk's rows"));
+        let bytes = state.memory_bytes();
+        println!("{key_count} keys: counted {bytes}, peak while loading {peak_bytes}");
+        assert!((peak_bytes as u64) < 2 * bytes, "{peak_bytes}, {bytes}");
+    }
+}
+
+#[test]
+fn a_walk_holds_a_bounded_copy_of_leases_that_have_changed() {
+    const COUNT: i64 = 20_000;
+    // Ascending and scattered ids fill the blocks differently.
+    for stride in [1, 7_919] {
+        let ids = (0..COUNT).map(|number| number * stride % COUNT);
+        let mut leases: LeaseTimes = ids.map(|id| LeaseTime { id, ttl_s: 1, ends: None }).collect();
+        let copy = leases.clone();
+        leases.set_ends(|_| Some(ClusterTime(1)));
+        let bytes = held_bytes(copy) / COUNT as u64;
+        let expected = LEASE_COPY_MEMORY_BYTES / 2..=LEASE_COPY_MEMORY_BYTES;
+        assert!(expected.contains(&bytes), "{bytes}");
     }
 }
 

@@ -7,7 +7,7 @@ use quorate_kubernetes::{Blueprint, Error, Object, ObjectKey, Omission, StoredSi
 use quorate_proto::inspect::{Gap, RecoverResponse, RecoveryNote};
 use quorate_proto::time::rfc3339;
 use quorate_store::command::{Blob, Op, Put};
-use quorate_store::{MemoryForecast, Operation, Revision, Store};
+use quorate_store::{MemoryForecast, Revision, Store};
 
 use super::{ALL_HISTORY, Candidate, Recovery, TooLarge};
 
@@ -449,7 +449,8 @@ fn note(key: &Bytes, text: &str, is_error: bool) -> RecoveryNote {
     RecoveryNote { key: key.clone(), text: text.to_owned(), is_error }
 }
 
-/// What a store that lacks `key` needs for it.
+/// What a store that lacks `key` needs for it. A tombstone in the history may already have a part
+/// of that memory, but a client cannot see its list of versions.
 fn stored_size(key: &Bytes, value: Option<&Bytes>) -> StoredSize {
     let put = Put {
         key: key.clone(),
@@ -460,8 +461,5 @@ fn stored_size(key: &Bytes, value: Option<&Bytes>) -> StoredSize {
         ignore_lease: false,
     };
     let growth = MemoryForecast::default().add(&Store::default(), &Op::Put(put.clone()));
-    StoredSize {
-        quota_bytes: Operation::Put(put).growth_bytes().expect("a put counts against the quota"),
-        memory_bytes: growth.live_bytes.unsigned_abs(),
-    }
+    StoredSize { quota_bytes: put.growth_bytes(), memory_bytes: growth.live_bytes.unsigned_abs() }
 }

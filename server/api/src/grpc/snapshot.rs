@@ -17,7 +17,7 @@ use futures_util::{Stream, StreamExt, stream};
 use quorate_etcd_files::{Hashing, SnapshotHeader, SnapshotWriter, WriteError};
 use quorate_net::memory::CallMemory;
 use quorate_proto::etcdserverpb::SnapshotResponse;
-use quorate_store::Store;
+use quorate_store::{LEASE_COPY_MEMORY_BYTES, Store};
 use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
@@ -61,7 +61,10 @@ pub(super) async fn stream(
     // A key and its value are copied into a row, and that into a page.
     let row_bytes = 3 * api.node.config().max_request_bytes;
     let ttl_count = api.view(Store::deadline_count).await as u64;
-    let bytes = BUFFER_BYTES + row_bytes + VERSION_BYTES * version_count + TTL_BYTES * ttl_count;
+    let index_bytes = VERSION_BYTES * version_count + TTL_BYTES * ttl_count;
+    // The snapshot keeps the leases as they were, while the store changes its own copy.
+    let lease_bytes = LEASE_COPY_MEMORY_BYTES * api.view(|store| store.leases().len()).await as u64;
+    let bytes = BUFFER_BYTES + row_bytes + index_bytes + lease_bytes;
     let reservation = match memory.reserve_apart(bytes).await.map_err(status::no_memory) {
         Ok(reservation) => reservation,
         Err(status) => {

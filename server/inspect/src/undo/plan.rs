@@ -17,14 +17,15 @@ use bytes::Bytes;
 use quorate_history::{Difference, UndoneObjects};
 use quorate_kubernetes::DecodeLimits;
 use quorate_proto::inspect::{KeyDifference, UndoRequest, UndoResponse, Version};
+use quorate_store::Revision;
 use quorate_store::codec::{Read, Wire as _};
 use quorate_store::command::Blob;
-use quorate_store::{MemoryForecast, MemoryGrowth, Operation, Revision};
 use tempfile::SpooledTempFile;
 use tonic::Status;
 
+use super::growth::{Forecast, Growth, PlannedGrowth};
 use super::scope::Scope;
-use super::step::{KeyWrite, Step, transaction};
+use super::step::{KeyWrite, Step};
 use crate::backup_search::ScratchSpace;
 
 /// The events of a revision, in bytes. Clients accept 4 MiB, and a message may have earlier events.
@@ -92,9 +93,7 @@ struct StoredStep {
     len: usize,
     op_count: usize,
     crc: u32,
-    /// What it counts against the quota.
-    growth_bytes: u64,
-    memory_growth: MemoryGrowth,
+    growth: PlannedGrowth,
 }
 
 /// Builds a plan and its preview. Its methods block.
@@ -102,11 +101,11 @@ pub(super) struct PlanWriter {
     plan: Plan,
     step: Step,
     step_size: Size,
-    step_growth: MemoryGrowth,
+    step_growth: PlannedGrowth,
     total_size: Size,
     space: ScratchSpace,
     objects: UndoneObjects,
-    pub(super) forecast: MemoryForecast,
+    pub(super) forecast: Forecast,
     /// The first keys that are left out, that are conflicts, and of the others.
     previews: [Preview; 3],
     limits: Limits,
@@ -135,14 +134,13 @@ impl Plan {
         self.steps.get(step).map(|step| step.first_key.clone())
     }
 
-    /// What a step and all later ones count against the quota.
-    pub(super) fn growth_bytes_from(&self, step: usize) -> u64 {
-        self.steps[step..].iter().map(|step| step.growth_bytes).sum()
-    }
-
-    /// What a step and each later one add to the memory of the state.
-    pub(super) fn memory_growth_from(&self, step: usize) -> impl Iterator<Item = MemoryGrowth> {
-        self.steps[step..].iter().map(|step| step.memory_growth)
+    /// What a step and each later one add to the state.
+    pub(super) fn growth_from(
+        &self,
+        step: usize,
+        keeps_newer: bool,
+    ) -> impl Iterator<Item = Growth> + Clone {
+        self.steps[step..].iter().map(move |step| step.growth.select(keeps_newer))
     }
 
     /// The memory for loading and proposing some steps as one command, in bytes.
@@ -280,11 +278,11 @@ impl PlanWriter {
             plan,
             step: Step::default(),
             step_size: Size::default(),
-            step_growth: MemoryGrowth::default(),
+            step_growth: PlannedGrowth::default(),
             total_size: Size::default(),
             space: ScratchSpace::of(data_dir).map_err(file_error)?,
             objects: UndoneObjects::default(),
-            forecast: MemoryForecast::default(),
+            forecast: Forecast::default(),
             previews: Default::default(),
             limits,
         })
@@ -294,7 +292,7 @@ impl PlanWriter {
     pub(super) fn add(
         &mut self,
         mut difference: Difference,
-        growth: MemoryGrowth,
+        growth: PlannedGrowth,
     ) -> Result<(), Status> {
         if difference.details.left_out.is_empty() {
             self.note_object(&mut difference.details);
@@ -385,8 +383,6 @@ impl PlanWriter {
                  fewer keys, or use another member",
             ));
         }
-        let writes: Vec<_> = step.writes.iter().collect();
-        let txn = transaction(&writes, self.plan.scope.mark(), false);
         let mut bytes = Vec::with_capacity(size.request_bytes);
         step.encode(&mut bytes);
         let content = Blob::new(bytes.into());
@@ -400,8 +396,7 @@ impl PlanWriter {
             offset,
             len: content.bytes.len(),
             crc: content.crc,
-            growth_bytes: Operation::Txn(Box::new(txn)).growth_bytes().unwrap_or(0),
-            memory_growth: std::mem::take(&mut self.step_growth),
+            growth: std::mem::take(&mut self.step_growth),
         });
         Ok(())
     }

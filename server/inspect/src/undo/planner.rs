@@ -17,13 +17,12 @@ use quorate_net::memory::CallMemory;
 use quorate_node::{Pace, Pinned, Reader};
 use quorate_proto::inspect::{KeyDifference, UndoResponse};
 use quorate_store::command::Txn;
-use quorate_store::{
-    Key, KeyKind, KeyRange, MemoryGrowth, Operation, ReadError, Refusal, Revision, Store,
-};
+use quorate_store::{Key, KeyKind, KeyRange, Operation, ReadError, Refusal, Revision, Store};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot};
 use tonic::Status;
 
+use super::growth::PlannedGrowth;
 use super::plan::{Limits, Plan, PlanWriter};
 use super::revert::find_writes;
 use super::scope::{Scope, Target};
@@ -189,7 +188,7 @@ impl Planner {
         }
         if let Some(earlier) = earlier {
             for path in self.skipped_directories(earlier, &now)? {
-                writer.add(Difference::of_directory(&path), MemoryGrowth::default())?;
+                writer.add(Difference::of_directory(&path), PlannedGrowth::default())?;
             }
         }
         writer.finish(revision)
@@ -367,17 +366,20 @@ impl Planner {
     ) -> Result<(), Status> {
         let mut done = 0;
         while done < targets.len() {
-            let (differences, growths) = now.read(|source| {
+            let writes = now.read(|source| {
                 let mut differences = Difference::read(source, rules, compacted, &targets[done..])?;
                 self.permit(source.store, &keys[done..][..differences.len()], &mut differences)?;
-                let mut growths = Vec::new();
-                for difference in differences.iter().flatten() {
-                    growths.push(writer.forecast.add(source.store, &difference.operation()));
-                }
-                Ok((differences, growths))
+                let writes = differences.into_iter().map(|difference| {
+                    let difference = difference?;
+                    let is_conflict = difference.details.changed_again > 0;
+                    let growth =
+                        writer.forecast.add(source.store, &difference.operation(), is_conflict);
+                    Some((difference, growth))
+                });
+                Ok(writes.collect::<Vec<_>>())
             })?;
-            done += differences.len();
-            for (difference, growth) in differences.into_iter().flatten().zip(growths) {
+            done += writes.len();
+            for (difference, growth) in writes.into_iter().flatten() {
                 writer.add(difference, growth)?;
             }
         }

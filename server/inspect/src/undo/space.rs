@@ -11,11 +11,17 @@ use crate::handlers::InspectApi;
 
 impl InspectApi<'_> {
     /// What the steps from `first_step` on need.
-    pub(super) async fn needed_space(&self, plan: &Plan, first_step: usize) -> Space {
+    pub(super) async fn needed_space(
+        &self,
+        plan: &Plan,
+        first_step: usize,
+        keeps_newer: bool,
+    ) -> Space {
         let room = self.api.node.proposer().memory_room().await;
+        let steps = plan.growth_from(first_step, keeps_newer);
         Space {
-            quota_bytes: plan.growth_bytes_from(first_step),
-            memory_bytes: room.needed_bytes(plan.memory_growth_from(first_step)),
+            quota_bytes: steps.clone().map(|step| step.quota_bytes).sum(),
+            memory_bytes: room.needed_bytes(steps.map(|step| step.memory)),
         }
     }
 
@@ -33,9 +39,10 @@ impl InspectApi<'_> {
         &self,
         plan: &Plan,
         first_step: usize,
+        keeps_newer: bool,
         later: Space,
     ) -> Result<(), Status> {
-        let needed = self.needed_space(plan, first_step).await;
+        let needed = self.needed_space(plan, first_step, keeps_newer).await;
         let quota_bytes = needed.quota_bytes.saturating_add(later.quota_bytes);
         let memory_bytes = needed.memory_bytes.saturating_add(later.memory_bytes);
         let free = self.free_space(quota_bytes).await;

@@ -46,6 +46,26 @@ fn an_undo_writes_nothing_unless_all_keys_fit_into_the_memory() {
     assert_eq!(int(&member.call("kv/range", count)["count"]), 100);
 }
 
+/// MAINTENANCE-9.
+#[test]
+fn a_folder_can_be_deleted_although_the_kept_history_fills_the_memory() {
+    let [mut member] = cluster(&["--auto-compaction-retention=0"]);
+    for first in (0..2_000).step_by(100) {
+        write(&member, import("a/", first..first + 100)).unwrap();
+    }
+    write(&member, import("b/", 0..10)).unwrap();
+    member.kill();
+    member.start(&["--auto-compaction-retention=0", SMALL_MEMORY]);
+    wait_until("the alarm", || {
+        let response = member.try_call("maintenance/alarm", json!({}));
+        response.is_ok_and(|response| response["alarms"][0].is_object())
+    });
+    let text = write(&member, import("c/", 0..1)).unwrap_err();
+    assert!(text.contains("of each voter's memory"), "{text}");
+    let response = write(&member, json!({"delete_prefix": base64("b/")})).unwrap();
+    assert_eq!(int(&response["deleted"]), 10);
+}
+
 /// UNDO-12, MAINTENANCE-9.
 #[test]
 fn an_import_writes_nothing_unless_its_later_parts_fit_into_the_smallest_voter() {
