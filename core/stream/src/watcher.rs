@@ -20,7 +20,7 @@ use crate::limits::WatchLimits;
 use crate::messages::{Content, Create, Event, EventSource, Output, Response};
 
 /// The approximate memory of a watcher without its keys, in bytes.
-const WATCHER_BYTES: usize = 288;
+const WATCHER_BYTES: usize = 320;
 
 /// A watcher of a stream.
 pub(crate) struct Watcher {
