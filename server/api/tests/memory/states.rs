@@ -43,13 +43,14 @@ fn shared_buffer_bytes(case: &Case) -> i64 {
 /// n: enough items that the member's fixed buffers do not hide them.
 fn item_count(dimension: Dimension, scale: usize) -> usize {
     let count = match dimension {
-        Dimension::Versions => 3_000,
+        Dimension::Versions => 6_000,
         Dimension::KeysOnLease | Dimension::LongRevisions => 2_000,
-        Dimension::Users | Dimension::Directories | Dimension::Watchers => 1_000,
+        Dimension::Users | Dimension::Directories => 1_500,
+        Dimension::Watchers => 1_000,
         // Ten times as many are just below the limit of a role.
         Dimension::Permissions => return 950,
         Dimension::Leases | Dimension::SharedRole => 500,
-        Dimension::Roles | Dimension::WatchStreams => 300,
+        Dimension::Roles | Dimension::WatchStreams => 500,
         Dimension::LockWaiters | Dimension::ElectionWaiters => 100,
     };
     scale * count
