@@ -9,6 +9,8 @@
 //!
 //! WAITER-1: a call reserves the memory for its whole wait before it creates a lease or a key. If
 //!     there is none, it is refused, and the calls in the queue keep their positions.
+//! WAITER-2: a waiting call reserves no memory for a txn. One deletion or disconnect can wake all
+//!     calls, so each needs one of a few permits to continue.
 
 use std::future::pending;
 use std::pin::pin;
@@ -24,7 +26,7 @@ use quorate_proto::etcdserverpb::{LeaseRevokeRequest, ResponseHeader};
 use quorate_proto::recipes::{Contender, LockGrant, Next, Txn, below};
 use quorate_store::Store;
 use quorate_store::auth::Rights;
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::sleep;
 use tonic::Status;
 
@@ -34,9 +36,11 @@ use crate::grpc::status::{self, without_code};
 const RENEW_INTERVAL: Duration = Duration::from_secs(20);
 /// How often the rights of a waiting call are checked.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The memory of a waiter beside its task and its keys, in bytes: its two watchers or its
-/// transaction, and the part of its call that the connection does not count.
-const OTHER_BYTES: u64 = 5 << 10;
+/// The memory of a waiter beside its task and its keys, in bytes: its two watchers, and the part
+/// of its call that the connection does not count.
+const OTHER_BYTES: u64 = 3 << 10;
+/// The further memory of a call until it first waits, for its txns, in bytes.
+const ENTRY_BYTES: u64 = 4 << 10;
 /// The longest slash and lease that follow a lock's name in a key, in bytes.
 const KEY_SUFFIX_BYTES: u64 = 18;
 /// Waiters leave one part in this many of their user's share to other calls. Without that, the
@@ -59,6 +63,10 @@ struct Waiter {
     /// A lease that was created for this call. Only this call knows and renews it.
     new_lease: Option<i64>,
     reservation: Reservation,
+    /// The part of `reservation` that ends with the first wait, in bytes.
+    entry_bytes: u64,
+    /// Held from a wake-up until the next wait (WAITER-2).
+    step_permit: Option<OwnedSemaphorePermit>,
     /// The longest key of another contender that `reservation` covers, in bytes.
     watched_key_bytes: u64,
     /// Those of a long request, whose buffer the contender keeps.
@@ -91,6 +99,8 @@ impl RecipeApi {
             contender: contender(lease),
             new_lease: is_new.then_some(lease),
             reservation,
+            entry_bytes: ENTRY_BYTES,
+            step_permit: None,
             watched_key_bytes: key_bytes,
             _request_reservations: memory.keep(),
         });
@@ -171,7 +181,9 @@ impl Waiter {
                 Next::Send(txn) => txn,
                 Next::Wait { key, from } => {
                     self.reserve_for_watching(&key)?;
+                    self.step_permit = None;
                     self.wait(&key, from).await?;
+                    self.acquire_step_permit().await;
                     // A change is only a hint: an earlier waiter may have left without the lock
                     // being free.
                     self.contender.check()
@@ -191,11 +203,19 @@ impl Waiter {
         Ok((header, self.contender.next(&response)))
     }
 
+    async fn acquire_step_permit(&mut self) {
+        if self.step_permit.is_none() {
+            let permits = self.recipes.api.resources.woken_waiters.clone();
+            self.step_permit = Some(permits.acquire_owned().await.expect("it is never closed"));
+        }
+    }
+
     /// Only a key that is no contender's for the same name can need more memory.
     fn reserve_for_watching(&mut self, key: &[u8]) -> Result<(), Status> {
         let further_bytes = (key.len() as u64).saturating_sub(self.watched_key_bytes);
-        let bytes = self.reservation.bytes() + WATCHED_COPIES * further_bytes;
+        let bytes = self.reservation.bytes() - self.entry_bytes + WATCHED_COPIES * further_bytes;
         self.reservation.try_resize(bytes).map_err(no_memory)?;
+        self.entry_bytes = 0;
         self.watched_key_bytes += further_bytes;
         Ok(())
     }
@@ -240,6 +260,7 @@ impl Waiter {
 
     /// Removes the key of a call that has failed, or its new lease with that key.
     async fn clean_up(&mut self) {
+        self.acquire_step_permit().await;
         // The user had the rights when the key was created, and the key would block the queue.
         if self.contender.has_entered() && self.permit().await.is_err() {
             self.caller = Caller::member();
@@ -281,7 +302,7 @@ fn reserve(
     let copied_bytes = (2 * WATCHED_COPIES * key_bytes).saturating_sub(request_bytes);
     let client = memory.client();
     let mut reservation = client.reservation(Purpose::Resident);
-    let bytes = task_bytes + OTHER_BYTES + copied_bytes;
+    let bytes = task_bytes + OTHER_BYTES + ENTRY_BYTES + copied_bytes;
     let spare_one_in = if is_free { FREE_LOCK_SPARE_ONE_IN } else { SPARE_ONE_IN };
     reservation.try_resize_with_spare(bytes, client.share_bytes() / spare_one_in)?;
     Ok(reservation)
