@@ -1,13 +1,14 @@
 //! Lists and verifies the backups for clients, which need neither the credentials of the repository
 //! nor its key.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_api::grpc::status;
 use quorate_backup::{BackupError, Point};
 use quorate_backup_io::{Location, ReserveMemory};
 use quorate_net::redact;
-use quorate_node::Node;
+use quorate_node::{MemoryBudget, Node};
 use quorate_proto::inspect::{
     BackupCopy, BackupPeriod, BackupPeriodsResponse, BackupsRequest, BackupsResponse,
 };
@@ -71,7 +72,7 @@ impl InspectApi<'_> {
         let trial_state = self.memory.client().reserve_beyond_share(state_bytes).await;
         let trial_state = trial_state.map_err(status::no_memory)?;
         let reservations = self.memory.keep();
-        let reserve = object_memory(self.memory);
+        let reserve = within_limit(object_memory(self.memory), MemoryBudget::of(node.config()));
         let (sender, receiver) = tokio::sync::oneshot::channel();
         // Not a thread of the runtime, which would delay a shutdown.
         std::thread::spawn(move || {
@@ -86,6 +87,17 @@ impl InspectApi<'_> {
         let failed = |error: BackupError| Status::failed_precondition(redact(&error.to_string()));
         Ok(BackupsResponse { header: self.api.latest_header(), ..response.map_err(failed)? })
     }
+}
+
+/// A trial restore passes through earlier states, which may be larger than the one that it has
+/// reserved. This ends it before the guard closes the connections of other clients.
+fn within_limit(reserve: ReserveMemory, budget: MemoryBudget) -> ReserveMemory {
+    Arc::new(move |bytes| {
+        if quorate_os::anonymous_bytes() > Some(budget.planned_bytes()) {
+            return None;
+        }
+        reserve(bytes)
+    })
 }
 
 fn read(

@@ -78,10 +78,15 @@ impl MemoryBudget {
         count((self.bytes / 8).clamp(16 << 20, 64 << 20))
     }
 
+    /// For the process, the state and the pool together, in bytes.
+    pub fn planned_bytes(self) -> u64 {
+        // The guard begins to close connections at seven eighths. A sixteenth is for Raft's queues.
+        self.bytes / 16 * 13
+    }
+
     /// For all requests and responses, while the state and the idle connections have `used_bytes`.
     pub(crate) fn pool_bytes(self, used_bytes: u64) -> u64 {
-        // The guard begins to close connections at seven eighths. A sixteenth is for Raft's queues.
-        let rest = (self.bytes / 16 * 13).saturating_sub(PROCESS_BYTES + used_bytes);
+        let rest = self.planned_bytes().saturating_sub(PROCESS_BYTES + used_bytes);
         // The longest request must fit, or a full member could not be told to delete anything.
         rest.max(self.bytes / 16).max(MIN_POOL_REQUESTS * self.max_request_bytes)
     }
