@@ -51,7 +51,10 @@ pub enum BackupError {
     #[error("object {0} is corrupt: {1}")]
     Corrupt(String, String),
     /// A buffer of this size was refused for the named object, which may be intact.
-    #[error("not enough memory to read object {0}, which needs {1} bytes")]
+    #[error(
+        "not enough memory to read object {0}, which needs {1} bytes: try again when the member is \
+         less busy, or raise its memory limit"
+    )]
     NoMemory(String, u64),
     /// The location has more timelines than this, or more folders than a scan reads.
     #[error(

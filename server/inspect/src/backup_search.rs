@@ -233,8 +233,8 @@ fn discarded(moment: Moment, restored: Revision) -> BackupError {
 
 fn too_large(resource: &str, command: &str) -> BackupError {
     BackupError::member(format!(
-        "this member does not have enough {resource} to search that part of the backup: run \
-         `{command}` with the same selection, on a machine that does"
+        "this member does not have enough {resource} to search that part of the backup: give it \
+         more and try again, or run `{command}` for the same keys on a machine that has enough"
     ))
 }
 

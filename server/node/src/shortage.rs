@@ -87,7 +87,7 @@ impl Shortages {
             (false, true) => tracing::error!(
                 keys_bytes,
                 memory_limit_bytes,
-                "keys no longer fit in memory: delete keys or raise the memory limit"
+                "keys, leases and users no longer fit in memory: delete some or raise the limit"
             ),
             (true, false) => tracing::info!(keys_bytes, "keys fit in memory again"),
             (false, false) | (true, true) => {}

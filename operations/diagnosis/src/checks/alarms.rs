@@ -77,9 +77,11 @@ fn no_space(by: AlarmBy, status: Option<&MemberStatus>) -> (&'static str, &'stat
              space on the data disk, or expand the disk; the alarm then clears automatically",
         ),
         (AlarmBy::Member, Some(status)) if status.is_memory_short => (
-            "the keys do not fit in the member's memory, so writes that need space are rejected",
-            "delete keys (`quoratectl du` shows usage by prefix), or restart the member with \
-             more memory or a higher --memory-limit-bytes; the alarm then clears automatically",
+            "keys, leases and users exceed the member's memory, so writes that need space \
+             are rejected",
+            "delete keys (`quoratectl du` shows usage by prefix) or unused leases, users and \
+             roles, or restart the member with more memory or a higher --memory-limit-bytes; the \
+             alarm then clears automatically",
         ),
         (AlarmBy::Member, _) => (
             "the database has reached the quota, so writes that need space are rejected",

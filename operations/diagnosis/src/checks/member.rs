@@ -220,8 +220,9 @@ impl Report<'_> {
             self.name,
             size(status.memory_limit_bytes)
         );
-        let action = "delete keys or add memory (see --memory-limit-bytes). At 100%, a voter \
-                      rejects writes and a replica may be killed";
+        let action = "delete keys or unused leases, users and roles, or add memory (see \
+                      --memory-limit-bytes). At 100%, a voter rejects writes and a replica may be \
+                      killed";
         let severity = if status.is_memory_short { Severity::Error } else { Severity::Warning };
         Some(Check::Memory.finding(severity, problem, action))
     }

@@ -46,9 +46,10 @@ impl InspectApi<'_> {
         let quota_bytes = needed.quota_bytes.saturating_add(later.quota_bytes);
         let memory_bytes = needed.memory_bytes.saturating_add(later.memory_bytes);
         let free = self.free_space(quota_bytes).await;
+        let writes = if first_step == 0 { "the writes" } else { "the remaining writes" };
         let reason = if quota_bytes > free.quota_bytes {
             format!(
-                "the remaining writes need {}, but only {} of the quota is free: raise \
+                "{writes} need {}, but only {} of the quota is free: raise \
                  --quota-backend-bytes, or select fewer keys{}",
                 size(quota_bytes),
                 size(free.quota_bytes),
@@ -57,7 +58,7 @@ impl InspectApi<'_> {
         } else if memory_bytes > free.memory_bytes {
             let counts_history = self.api.node.proposer().memory_room().await.counts_history;
             format!(
-                "the remaining writes need {} of each voter's memory, but the smallest voter has \
+                "{writes} need {} of each voter's memory, but the smallest voter has \
                  only {} free: raise the memory limit, or select fewer keys{}",
                 size(memory_bytes),
                 size(free.memory_bytes),
