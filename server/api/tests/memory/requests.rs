@@ -38,7 +38,11 @@ fn check(client: &Client, case: &Case, network: &Counters) -> Option<String> {
     let is_watch = case.path.ends_with("Watch/Watch") || case.path == "/v3/watch";
     // A command stays in Raft's cache, which has a fixed share. The WebSocket library allocates the
     // length that a frame announces, but touches only what arrives.
-    let copy_bytes = case.body.len() as i64;
+    let mut copy_bytes = case.body.len() as i64;
+    if case.path.to_lowercase().ends_with("resign") {
+        // Its command has the key twice: in the comparison, and in the deletion.
+        copy_bytes *= 2;
+    }
     let allowed_bytes =
         UNRESERVED_BYTES + copy_bytes + if is_watch { EVENT_CACHE_BYTES } else { 0 };
     if excess_bytes > allowed_bytes {
