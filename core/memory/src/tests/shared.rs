@@ -38,6 +38,9 @@ fn clients_that_stall_on_short_buffers_are_disconnected() {
 #[test]
 fn shared_buffers_leave_a_margin_for_new_calls() {
     let mut ledger = Ledger::new(CAPACITY);
+    // Output alone never exceeds the capacity.
+    let work = ledger.open(Owner::Anyone, u64::MAX, Purpose::Work);
+    ledger.try_resize(work, CAPACITY / 2, 0).unwrap();
     let clients = fill_with_stalled_clients(&mut ledger);
     assert!(ledger.total_bytes() > CAPACITY);
     let calls = ledger.open(Owner::Anyone, clients, Purpose::Resident);
