@@ -534,8 +534,8 @@ impl<'a, H: Handler> Serving<'a, H> {
                 gate.close_during(|| call.poll(http2, stream, counters, self.client));
             if !wakers.is_empty() {
                 self.paused.insert(stream);
-                let own = Waker::from(call.waker.clone());
-                for waker in wakers.into_iter().filter(|waker| !waker.will_wake(&own)) {
+                let call_waker = Waker::from(call.waker.clone());
+                for waker in wakers.into_iter().filter(|waker| !waker.will_wake(&call_waker)) {
                     self.paused_wakers.entry(stream).or_default().push(waker);
                 }
             }

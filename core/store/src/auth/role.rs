@@ -192,8 +192,8 @@ impl Item for Permission {
         [Action::Read, Action::Write].map(|action| {
             let left = left.and_then(|runs| runs[action as usize].as_ref());
             let right = right.and_then(|runs| runs[action as usize].as_ref());
-            let own = self.permits(action).then_some([self, self]);
-            let runs = [left.map(Run::bounds), own, right.map(Run::bounds)];
+            let middle = self.permits(action).then_some([self, self]);
+            let runs = [left.map(Run::bounds), middle, right.map(Run::bounds)];
             let [first, last] = runs.into_iter().flatten().reduce(last_run)?;
             Some(Run { first: first.clone(), last: last.clone() })
         })

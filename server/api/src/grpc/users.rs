@@ -220,7 +220,7 @@ impl AuthApi<'_> {
                 let Requester::User { name: caller_name, .. } = &requester else {
                     return rights.is_root();
                 };
-                let user = store.auth().users().get(&**caller_name);
+                let user = store.auth().users().get(caller_name);
                 rights.is_root() || user.is_some_and(|user| user.roles.contains(&name))
             })
             .await?;

@@ -114,7 +114,7 @@ async fn of_certificate(node: &Node, credentials: &Credentials) -> Option<Reques
     let name = credentials.certificate.as_ref().and_then(user_of)?.clone();
     let user = node.reader().view(|store| {
         let revision = store.auth().revision();
-        let is_user = store.auth().users().contains_key(&*name);
+        let is_user = store.auth().users().contains_key(&name);
         is_user.then_some(Requester::User { name, revision })
     });
     user.await

@@ -271,7 +271,7 @@ async fn narrow_watchers(
     let mut streams = Vec::new();
     for _ in 0..count {
         let (response, mut requests) = grpc::start(&mut sender, "/etcdserverpb.Watch/Watch", "");
-        let creation = grpc::encode(&grpc::watch(grpc::watcher(key.to_owned())));
+        let creation = grpc::encode(&grpc::watch(grpc::watcher(key)));
         requests.send_data(creation, true).expect("open");
         let mut events = response.await.expect("a response").into_body();
         events.data().await.expect("created").expect("created");
