@@ -44,6 +44,12 @@ struct Evictions {
 }
 
 impl Counters {
+    /// Whether [`crate::guard_memory`] limits this process. A member inside another program, such
+    /// as a test, does not own the memory of its process.
+    pub fn has_guard(&self) -> bool {
+        self.guard.get().is_some()
+    }
+
     /// The open connections of all ports, oldest first on each.
     pub(crate) fn all_connections(&self) -> Vec<Arc<OpenConnection>> {
         let ports = [&self.peer_connections, &self.metrics_connections, &self.connections];

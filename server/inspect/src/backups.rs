@@ -72,7 +72,10 @@ impl InspectApi<'_> {
         let trial_state = self.memory.client().reserve_beyond_share(state_bytes).await;
         let trial_state = trial_state.map_err(status::no_memory)?;
         let reservations = self.memory.keep();
-        let reserve = within_limit(object_memory(self.memory), MemoryBudget::of(node.config()));
+        let mut reserve = object_memory(self.memory);
+        if request.verify && node.metrics().network.has_guard() {
+            reserve = within_limit(reserve, MemoryBudget::of(node.config()));
+        }
         let (sender, receiver) = tokio::sync::oneshot::channel();
         // Not a thread of the runtime, which would delay a shutdown.
         std::thread::spawn(move || {
