@@ -9,6 +9,8 @@ use crate::allocator::Cost;
 
 /// The account and the allocator may differ by this part of the allocator's figure.
 const TOLERANCE: f64 = 0.2;
+/// A smaller difference may be a buffer of fixed size, or the last batch of calls, in bytes.
+const NOISE_BYTES: i64 = 512 << 10;
 /// For ten times the items, a step may allocate this many times the bytes, plus the slack. Linear
 /// work needs up to 16 times, because buffers double, and quadratic work 100 times.
 const MAX_WORK_RATIO: i64 = 20;
@@ -89,7 +91,7 @@ impl Report {
             format!("{dimension:16} {len:7} {counted_kib:11} {real_kib:8} {ratio:6.2} {ms:7.0}");
         writeln!(self.table, "{row}").expect("a string has room");
         let mut faults = run.faults.clone();
-        if (ratio - 1.0).abs() > TOLERANCE {
+        if (ratio - 1.0).abs() > TOLERANCE && (counted_bytes - real_bytes).abs() > NOISE_BYTES {
             faults.push(format!("{counted_kib} KiB are counted, but {real_kib} KiB allocated"));
         }
         self.faults.extend(faults.iter().map(|fault| format!("{dimension} at {len}: {fault}")));
