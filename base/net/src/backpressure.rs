@@ -73,7 +73,7 @@ mod tests {
     use crate::memory::Client;
     use crate::memory::tests::{MIB, connection, pool};
 
-    /// CALLS-2
+    /// A paused read frees what it has loaded (CALLS-2).
     #[test]
     fn a_waiting_read_is_dropped_if_its_connection_fills_up() {
         let open = connection(&pool(MIB));

@@ -93,8 +93,7 @@ pub enum Refusal {
          for Leases and Nodes. Delete objects, or raise --quota-backend-bytes"
     )]
     ReserveFull,
-    /// Users and roles would outgrow the memory of a voter. Only the admission of a member says
-    /// this.
+    /// Users and roles would outgrow the memory of a voter. Only admission returns it.
     #[error(
         "database space exceeded: users and roles may not grow, because the memory of a member is \
          full. Delete users, roles, permissions or keys, or raise the memory limit of the members"

@@ -86,7 +86,7 @@ pub struct Store {
     /// Approximate memory of all stored versions of keys and directories, and of the live ones.
     pub(crate) memory: u64,
     pub(crate) live_memory: u64,
-    /// The same for the sets of keys in the leases.
+    /// Approximate memory of the sets of keys in the leases.
     lease_keys_memory: u64,
     /// Sum of the digests of all live keys, live directories and leases.
     pub(crate) digest: u64,

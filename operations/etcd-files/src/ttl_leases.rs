@@ -25,7 +25,7 @@ pub(crate) struct TtlLeases {
     ttls: BTreeMap<i64, i64>,
 }
 
-/// The lease that stands in for the TTL of a version.
+/// The lease that represents the TTL of a version.
 #[derive(Clone, Copy)]
 pub(crate) struct TtlLease {
     pub(crate) id: i64,

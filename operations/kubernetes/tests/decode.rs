@@ -478,7 +478,7 @@ fn a_custom_resource_keeps_a_status_that_is_no_subresource() {
     assert!(has_status(Value::Null) && !has_status("status".into()));
 }
 
-/// DECODE-1
+/// The decoder stays within the memory that its caller allows (DECODE-1).
 #[test]
 fn less_memory_lowers_the_limits_of_decoding_and_of_showing_an_object() {
     let limits = DecodeLimits::for_memory(24_000);

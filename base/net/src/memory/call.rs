@@ -33,7 +33,7 @@ pub struct CallMemory<'a> {
 /// What the handles of a call have in common. One task uses them all, so the lock is uncontended.
 #[derive(Default)]
 struct Shared {
-    /// Whether `reserved` is present, so that a short one needs no lock.
+    /// Whether `reserved` is present, so that a short piece needs no lock.
     has_reserved: AtomicBool,
     /// See [`CallMemory::note_shared_piece`].
     is_piece_shared: AtomicBool,

@@ -20,7 +20,7 @@ fn fill_with_stalled_clients(ledger: &mut Ledger) -> u64 {
     }
 }
 
-/// MEMORY-4
+/// Clients that do not read cannot keep the pool from other calls (MEMORY-4).
 #[test]
 fn clients_that_stall_on_short_buffers_are_disconnected() {
     let mut ledger = Ledger::new(CAPACITY);
@@ -34,7 +34,7 @@ fn clients_that_stall_on_short_buffers_are_disconnected() {
     assert_eq!(ledger.take_events(), revoked);
 }
 
-/// MEMORY-1
+/// Shared buffers use only half of the margin for resident memory (MEMORY-1).
 #[test]
 fn shared_buffers_leave_a_margin_for_new_calls() {
     let mut ledger = Ledger::new(CAPACITY);

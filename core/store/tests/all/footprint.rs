@@ -226,7 +226,7 @@ fn members_beyond_their_limit_can_only_shrink_or_start() {
         assert_eq!(site.state.check_fixed_limits(&add_member(id)), Ok(()));
         site.apply(&add_member(id));
     }
-    // An earlier build may have logged this.
+    // Only admission has this limit: a logged command beyond it still applies and loads.
     let refusal = Err(Refusal::MembersTooLarge(1 << 20));
     assert_eq!(site.state.check_fixed_limits(&update(1, 1_400_000)), refusal);
     site.apply(&update(1, 1_400_000));

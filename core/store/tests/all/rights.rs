@@ -14,7 +14,7 @@ const USERS: [&str; 3] = ["ann", "bob", "cy"];
 const ROLES: [&str; 9] = ["a", "b", "c", "d", "e", "f", "g", "h", "guest"];
 
 /// The keys that ranges start and end at, each with its successor. No permission begins or ends
-/// between two of them, so they stand for all keys.
+/// between two of them, so checking them covers all keys.
 fn keys() -> Vec<Bytes> {
     let mut keys = BTreeSet::from([Bytes::new(), Bytes::from("\0"), Bytes::from("\0\0")]);
     for letter in b'a'..=b'm' {

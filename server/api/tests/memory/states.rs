@@ -56,7 +56,7 @@ fn item_count(dimension: Dimension, scale: usize) -> usize {
     scale * count
 }
 
-/// WAITER-2
+/// This includes a deletion that wakes all waiters at once (WAITER-2).
 #[test]
 fn large_states_are_counted() -> Result<()> {
     sweep_dimensions(1)

@@ -207,7 +207,7 @@ fn waiting_locks_leave_memory_for_the_work_of_others() {
     });
 }
 
-/// WAITER-1
+/// A waiter reserves its memory before it creates a lease or a key (WAITER-1).
 #[test]
 fn waiters_beyond_the_pool_are_refused_and_the_others_get_the_lock_in_order() {
     block_on(async {

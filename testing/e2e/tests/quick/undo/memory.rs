@@ -22,7 +22,7 @@ fn write(member: &Member, mut request: Value) -> Result<Value, String> {
     member.try_call("inspect/bulk-write", request)
 }
 
-/// UNDO-12.
+/// The memory check comes before the first step (UNDO-12).
 #[test]
 fn an_undo_writes_nothing_unless_all_keys_fit_into_the_memory() {
     let [mut member] = cluster(&[SMALL_MEMORY]);
@@ -46,7 +46,7 @@ fn an_undo_writes_nothing_unless_all_keys_fit_into_the_memory() {
     assert_eq!(int(&member.call("kv/range", count)["count"]), 100);
 }
 
-/// MAINTENANCE-9.
+/// Deletions alone need no free memory (MAINTENANCE-9).
 #[test]
 fn a_folder_can_be_deleted_although_the_kept_history_fills_the_memory() {
     let [mut member] = cluster(&["--auto-compaction-retention=0"]);

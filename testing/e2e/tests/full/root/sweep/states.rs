@@ -28,7 +28,7 @@ const REFUSALS: [&str; 4] =
 const TRANSIENT_ERRORS: [&str; 3] = ["too many requests", "timed out", "leader changed"];
 const FULL_COPY_TIME: &str = "quorate_backup_full_copy_timestamp_seconds";
 
-/// MEMORY-1
+/// Each member stays within a limit that the kernel enforces (MEMORY-1).
 #[test]
 fn a_full_state_of_any_kind_kills_no_member_and_can_be_reduced() -> Result<()> {
     raise_open_files_limit()?;
