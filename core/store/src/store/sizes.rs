@@ -131,6 +131,8 @@ mod tests {
         }
         let first = store.changes(Revision::FIRST).next().unwrap().key.as_ptr();
         assert!(store.changes(Revision::FIRST).all(|change| change.key.as_ptr() == first));
-        assert!(store.history_memory_bytes() < 4_000);
+        // The list of the two older versions has 80 bytes.
+        let other_bytes = store.history.memory_bytes() + store.obsolete.memory_bytes();
+        assert_eq!(store.history_memory_bytes(), 80 + other_bytes);
     }
 }
