@@ -9,6 +9,11 @@ pub(crate) const fn allocation_bytes(bytes: usize) -> u64 {
     ((bytes + mask) & !mask) as u64
 }
 
+/// The memory of a `Key` or an `Arc<str>` of `len` bytes. Both have a header of two words.
+pub(crate) fn shared_bytes(len: usize) -> u64 {
+    allocation_bytes(2 * size_of::<usize>() + len)
+}
+
 /// The memory of a queue, with its unused capacity.
 pub(crate) fn queue_bytes<T>(queue: &VecDeque<T>) -> u64 {
     (queue.capacity() * size_of::<T>()) as u64

@@ -6,7 +6,7 @@
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 
-use crate::allocation::{allocation_bytes, queue_bytes};
+use crate::allocation::{queue_bytes, shared_bytes};
 use crate::{Requester, Revision};
 
 /// The number of changes of the user that are kept, at 24 bytes each.
@@ -54,13 +54,13 @@ impl Authors {
         if let Some(recent) = recent.find(|recent| ***recent == *name) {
             return recent.clone();
         }
-        self.name_bytes += name_bytes(name);
+        self.name_bytes += shared_bytes(name.len());
         name.into()
     }
 
     fn forget(&mut self, name: Option<Arc<str>>) {
         if let Some(name) = name.filter(|name| Arc::strong_count(name) == 1) {
-            self.name_bytes -= name_bytes(&name);
+            self.name_bytes -= shared_bytes(name.len());
         }
     }
 
@@ -73,11 +73,6 @@ impl Authors {
         let position = self.runs.partition_point(|(first, _)| *first <= revision).checked_sub(1)?;
         self.runs[position].1.as_deref()
     }
-}
-
-/// A name with its reference counts.
-fn name_bytes(name: &str) -> u64 {
-    allocation_bytes(2 * size_of::<usize>() + name.len())
 }
 
 #[cfg(test)]
@@ -101,6 +96,6 @@ mod tests {
         let count = known.inspect(|(at, author)| assert_eq!(*author, name(*at))).count();
         assert!((3 * MAX_RUNS - 9..=3 * MAX_RUNS).contains(&count), "{count}");
         let named_runs = authors.runs.iter().flat_map(|(_, name)| name);
-        assert_eq!(authors.name_bytes, named_runs.map(|name| name_bytes(name)).sum());
+        assert_eq!(authors.name_bytes, named_runs.map(|name| shared_bytes(name.len())).sum());
     }
 }

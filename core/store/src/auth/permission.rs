@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use core::fmt;
 
-use crate::allocation::allocation_bytes;
+use crate::allocation::shared_bytes;
 use crate::codec::{DecodeError, Read, Wire, Write as _};
 use crate::{Key, KeyEnd, KeyRange};
 
@@ -174,9 +174,4 @@ impl Wire for Access {
             _ => Err(DecodeError::Bad("access")),
         }
     }
-}
-
-/// The memory of a [`Key`] or an `Arc<str>` of `len` bytes. Both have a header of two words.
-pub(super) fn shared_bytes(len: usize) -> u64 {
-    allocation_bytes(2 * size_of::<usize>() + len)
 }

@@ -5,10 +5,11 @@ use alloc::string::String;
 use alloc::sync::Arc;
 
 use super::index::{Grant, RolePermission};
-use super::permission::{Permission, shared_bytes};
+use super::permission::Permission;
 use super::set::Set;
 use super::tree::{Patterns, Write};
 use super::{Access, Auth, Change, ROOT, Role, Table, User};
+use crate::allocation::shared_bytes;
 use crate::{KeyRange, Refusal};
 
 /// No command adds more memory to users and roles than this many times its length. The extreme is a

@@ -5,8 +5,8 @@ use core::cmp::Ordering;
 
 use xxhash_rust::xxh3::Xxh3Default;
 
-use super::permission::shared_bytes;
 use super::set::{Item, Set};
+use crate::allocation::shared_bytes;
 
 /// A user or a role.
 pub trait Row: Clone + Eq {

@@ -4,8 +4,8 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use core::cmp::Ordering;
 
-use super::permission::shared_bytes;
 use super::set::{Item, Set};
+use crate::allocation::shared_bytes;
 
 /// A user.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
