@@ -19,6 +19,7 @@ use quorate_planted::test_assert;
 
 use crate::PREFACE;
 use crate::frame::{self, HEAD_BYTES, Head, MAX_31_BITS, MAX_PAYLOAD, Reason};
+use crate::hpack;
 use crate::output::Output;
 use crate::request::Request;
 use crate::stream::Stream;
@@ -370,6 +371,7 @@ impl Connection {
         for &[a, b, value @ ..] in settings {
             let value = u32::from_be_bytes(value);
             match u16::from_be_bytes([a, b]) {
+                1 if (value as usize) < hpack::TABLE_BYTES => self.sending.owes_table_size = true,
                 2 if value > 1 => return Err(protocol("invalid ENABLE_PUSH value")),
                 4 if value > MAX_31_BITS => {
                     return Err(flow_control("INITIAL_WINDOW_SIZE is too large"));
@@ -378,7 +380,7 @@ impl Connection {
                 5 if !(MAX_PAYLOAD as u32..1 << 24).contains(&value) => {
                     return Err(protocol("MAX_FRAME_SIZE is out of range"));
                 }
-                // The table size, which this side does not use, and limits that it never reaches.
+                // Limits that this side never reaches.
                 _ => {}
             }
         }

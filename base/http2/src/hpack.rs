@@ -15,7 +15,9 @@ use quorate_planted::test_assert;
 use crate::headers::{FIELD_BYTES, Fields};
 
 /// Maximum size of the client's table: the default of HTTP/2.
-const TABLE_BYTES: usize = 4096;
+pub(crate) const TABLE_BYTES: usize = 4096;
+/// A size update to 0. It satisfies every limit of a client, and the encoder needs no table.
+pub(crate) const EMPTY_TABLE: &[u8] = &[0x20];
 
 /// A block that cannot be decoded. The table is then unknown, so the connection must be closed.
 #[derive(Debug)]

@@ -5,6 +5,8 @@
 //!
 //! SENDING-1: data is sent only within the client's windows.
 //! SENDING-2: streams with data take turns, so that a long response does not delay the others.
+//! SENDING-3: the first header block after the acknowledgement of a smaller header table begins
+//!     with a size update. Source: RFC 7541 §4.2.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -12,6 +14,7 @@ use bytes::Bytes;
 use quorate_planted::test_assert;
 
 use crate::frame::{self, MAX_31_BITS, MAX_PAYLOAD, Reason};
+use crate::hpack;
 use crate::output::Output;
 use crate::stream::{BodyEnd, Room};
 
@@ -47,6 +50,8 @@ pub(crate) struct Sending {
     awaiting_room: VecDeque<u32>,
     /// The streams for which [`Connection::is_being_read`] is true.
     pub(crate) being_read: BTreeSet<u32>,
+    /// Whether the next header block must begin with a size update (SENDING-3).
+    pub(crate) owes_table_size: bool,
 }
 
 impl Default for Sending {
@@ -62,6 +67,21 @@ impl Default for Sending {
             queue: VecDeque::new(),
             awaiting_room: VecDeque::new(),
             being_read: BTreeSet::new(),
+            owes_table_size: false,
+        }
+    }
+}
+
+impl Sending {
+    /// Adds a header block to the output. Blocks are encoded before their order is known, so the
+    /// size update is added only here (SENDING-3).
+    fn put_headers(&mut self, stream: u32, block: &[u8], ended: bool) {
+        let buffer = &mut self.output.buffer;
+        if self.owes_table_size {
+            self.owes_table_size = false;
+            frame::put_headers(buffer, stream, &[hpack::EMPTY_TABLE, block].concat(), ended);
+        } else {
+            frame::put_headers(buffer, stream, block, ended);
         }
     }
 }
@@ -75,7 +95,7 @@ impl Connection {
             return;
         }
         self.count_response();
-        frame::put_headers(&mut self.sending.output.buffer, stream, block, ended);
+        self.sending.put_headers(stream, block, ended);
         if ended {
             self.finish(stream);
         }
@@ -135,7 +155,7 @@ impl Connection {
         state.body = data;
         state.end = BodyEnd::Trailers(trailers);
         self.count_response();
-        frame::put_headers(&mut self.sending.output.buffer, stream, head, false);
+        self.sending.put_headers(stream, head, false);
         self.write(stream);
     }
 
@@ -305,7 +325,7 @@ impl Connection {
             }
             BodyEnd::End if ended => {}
             BodyEnd::End => frame::put(buffer, frame::DATA, frame::END_STREAM, id, &[]),
-            BodyEnd::Trailers(block) => frame::put_headers(buffer, id, block, true),
+            BodyEnd::Trailers(block) => sending.put_headers(id, block, true),
         }
         self.finish(id);
     }
