@@ -449,6 +449,7 @@ impl Connection {
     /// Removes a stream.
     pub(crate) fn remove(&mut self, id: u32) -> Option<Stream> {
         let stream = self.streams.remove(&id)?;
+        self.sending.windows.remove(id, &stream);
         if stream.is_counted {
             self.sending.waiting -= stream.body.len();
         }

@@ -12,6 +12,7 @@ pub mod hpack;
 mod output;
 mod request;
 mod stream;
+mod windows;
 
 pub use connection::{Connection, ConnectionLimits, Event, Fault};
 pub use frame::Reason;

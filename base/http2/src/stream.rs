@@ -17,8 +17,8 @@ pub(crate) struct Stream {
     pub(crate) unreleased: u32,
     /// Released bytes that the client has not been told about yet.
     pub(crate) released: u32,
-    /// Remaining send window, in bytes; negative if the client has reduced the initial window.
-    pub(crate) sendable: i64,
+    /// Remaining send window minus the initial one, in bytes. Only `Windows` changes it.
+    pub(crate) credit: i64,
     /// Whether the client has enlarged the send window.
     pub(crate) is_being_read: bool,
     pub(crate) body: Bytes,

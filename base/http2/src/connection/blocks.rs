@@ -170,7 +170,6 @@ impl Connection {
             opened: self.turn,
             missing,
             receivable: self.limits.stream_window,
-            sendable: self.sending.initial_window,
             is_counted: true,
             ..Stream::default()
         }

@@ -17,8 +17,9 @@ use crate::frame::{self, MAX_31_BITS, MAX_PAYLOAD, Reason};
 use crate::hpack;
 use crate::output::Output;
 use crate::stream::{BodyEnd, Room};
+use crate::windows::Windows;
 
-use super::{Connection, Fault, flow_control, limit_exceeded, protocol};
+use super::{Connection, Fault, flow_control, protocol};
 
 /// Maximum size of the output, except for one more frame and frames without data.
 const OUTPUT_BYTES: usize = 512 << 10;
@@ -26,8 +27,6 @@ const OUTPUT_BYTES: usize = 512 << 10;
 const ROOM_BYTES: usize = 64 << 10;
 /// Maximum data that one stream writes before the next one has its turn (SENDING-2).
 const TURN_BYTES: usize = 128 << 10;
-/// How often a client may change the initial window: each change affects every stream.
-const MAX_CHANGES: u32 = 100;
 
 /// The sending half of a connection.
 #[derive(Debug)]
@@ -35,16 +34,14 @@ pub(crate) struct Sending {
     pub(crate) output: Output,
     /// The connection's remaining send window, in bytes.
     window: i64,
-    /// The initial send window of a stream, in bytes.
-    pub(crate) initial_window: i64,
-    /// How often the client has changed `initial_window`.
-    changes: u32,
+    /// The send windows of the streams.
+    pub(crate) windows: Windows,
     /// Buffered data of all streams that count, in bytes.
     pub(crate) waiting: usize,
     /// The sum of the streams' `short_bytes`, and the part of it that is reserved.
     pub(crate) short_bytes: usize,
     pub(crate) reserved_bytes: usize,
-    /// Streams with data and an open window.
+    /// Streams with data that wait for their turn.
     queue: VecDeque<u32>,
     /// Streams whose callers wait until the output has room.
     awaiting_room: VecDeque<u32>,
@@ -59,8 +56,7 @@ impl Default for Sending {
         Self {
             output: Output::default(),
             window: 65_535,
-            initial_window: 65_535,
-            changes: 0,
+            windows: Windows::default(),
             waiting: 0,
             short_bytes: 0,
             reserved_bytes: 0,
@@ -207,14 +203,26 @@ impl Connection {
         self.turn += 1;
         while self.sending.window > 0
             && self.sending.output.len() < OUTPUT_BYTES
-            && let Some(stream) = self.sending.queue.pop_front()
+            && let Some(stream) = self.next_to_write()
         {
-            if let Some(state) = self.streams.get_mut(&stream) {
-                state.queued = false;
+            if self.streams.contains_key(&stream) {
                 self.write(stream);
             }
         }
         !self.sending.output.is_empty()
+    }
+
+    /// Returns the stream whose turn it is. It may have ended.
+    fn next_to_write(&mut self) -> Option<u32> {
+        // One at a time, and only while there is room for its data (WINDOWS-1).
+        if let Some(stream) = self.sending.windows.pop_unblocked() {
+            return Some(stream);
+        }
+        let stream = self.sending.queue.pop_front()?;
+        if let Some(state) = self.streams.get_mut(&stream) {
+            state.queued = false;
+        }
+        Some(stream)
     }
 
     /// Excludes this stream from [`Self::buffered`]: its response is produced in small pieces.
@@ -247,7 +255,8 @@ impl Connection {
     /// Whether flow control lets a stream send `len` bytes now.
     pub fn fits_windows(&self, stream: u32, len: usize) -> bool {
         let state = self.streams.get(&stream);
-        state.is_some_and(|state| state.sendable.min(self.sending.window) >= len as i64)
+        let window = state.map(|state| self.sending.windows.of(state));
+        window.is_some_and(|window| window.min(self.sending.window) >= len as i64)
     }
 
     /// Whether the client has enlarged this stream's window, which shows that it reads the data.
@@ -279,7 +288,9 @@ impl Connection {
         let mut left = TURN_BYTES;
         let mut ended = false;
         while !stream.body.is_empty() {
-            if stream.sendable <= 0 {
+            let sendable = sending.windows.of(stream);
+            if sendable <= 0 {
+                sending.windows.block(id, stream);
                 return;
             }
             if left == 0 || sending.window <= 0 || sending.output.len() >= OUTPUT_BYTES {
@@ -289,7 +300,7 @@ impl Connection {
                 }
                 return;
             }
-            let window = usize::try_from(stream.sendable.min(sending.window)).expect("above zero");
+            let window = usize::try_from(sendable.min(sending.window)).expect("above zero");
             let len = stream.body.len().min(window).min(MAX_PAYLOAD).min(left);
             let data = stream.body.split_to(len);
             if stream.is_counted {
@@ -299,10 +310,10 @@ impl Connection {
             let flags = if ended { frame::END_STREAM } else { 0 };
             frame::put_head(&mut sending.output.buffer, frame::DATA, flags, id, len);
             sending.output.add(data, stream.is_reserved);
-            stream.sendable -= len as i64;
+            sending.windows.add(id, stream, -(len as i64));
             sending.window -= len as i64;
             test_assert!(
-                stream.sendable >= 0 && sending.window >= 0,
+                sending.windows.of(stream) >= 0 && sending.window >= 0,
                 "SENDING-1: data stays within the windows"
             );
             left -= len;
@@ -357,7 +368,7 @@ impl Connection {
         let Some(stream) = self.streams.get_mut(&id) else {
             return Ok(());
         };
-        stream.sendable += i64::from(more);
+        self.sending.windows.add(id, stream, more.into());
         if !stream.is_being_read {
             stream.is_being_read = true;
             self.sending.being_read.insert(id);
@@ -365,44 +376,24 @@ impl Connection {
         if more == 0 {
             return Err(Reason::Protocol);
         }
-        if stream.sendable > MAX_31_BITS.into() {
+        if self.sending.windows.of(stream) > MAX_31_BITS.into() {
             return Err(Reason::FlowControl);
         }
-        self.queue(id);
+        // If the window is still closed, `write` blocks the stream again.
+        if !stream.body.is_empty() && !stream.queued {
+            stream.queued = true;
+            self.sending.queue.push_back(id);
+        }
         Ok(())
     }
 
     /// Changes the initial send window, and the windows of all open streams by the same amount.
     pub(crate) fn set_initial_window(&mut self, bytes: u32) -> Result<(), Fault> {
-        let more = i64::from(bytes) - self.sending.initial_window;
-        if more == 0 {
-            return Ok(());
-        }
-        self.sending.initial_window = bytes.into();
-        self.sending.changes += 1;
-        if self.sending.changes > MAX_CHANGES {
-            return Err(limit_exceeded("INITIAL_WINDOW_SIZE was changed too often"));
-        }
-        let mut widest = 0;
-        for stream in self.streams.values_mut() {
-            stream.sendable += more;
-            widest = widest.max(stream.sendable);
-        }
-        if widest > MAX_31_BITS.into() {
+        self.sending.windows.initial = bytes.into();
+        if self.sending.windows.max() > MAX_31_BITS.into() {
             return Err(flow_control("a window is too large"));
         }
-        let ids: Vec<u32> = self.streams.keys().copied().collect();
-        ids.into_iter().for_each(|id| self.queue(id));
         Ok(())
-    }
-
-    /// Queues a stream if it has data and an open window.
-    fn queue(&mut self, id: u32) {
-        let stream = self.streams.get_mut(&id).expect("the caller has found it");
-        if stream.sendable > 0 && !stream.body.is_empty() && !stream.queued {
-            stream.queued = true;
-            self.sending.queue.push_back(id);
-        }
     }
 
     pub(crate) fn put(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {

@@ -49,12 +49,6 @@ fn resets_of_requests_that_had_to_wait_are_not_limited() {
 }
 
 #[test]
-fn repeated_changes_of_the_initial_window_close_the_connection() {
-    let changes = repeated(|count| format!("SETTINGS 0 0x0004 {}", 70_000 + count));
-    assert_eq!(changes, (100, Reason::Calm));
-}
-
-#[test]
 fn an_endless_header_block_closes_the_connection() {
     let mut server = Server::new();
     server.take(&frames("HEADERS 1 get"));

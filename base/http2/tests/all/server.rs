@@ -31,8 +31,12 @@ pub(crate) struct Frame {
 impl Server {
     /// Creates a server that has received the client's settings.
     pub(crate) fn new() -> Self {
+        Self::with_limits(LIMITS)
+    }
+
+    pub(crate) fn with_limits(limits: ConnectionLimits) -> Self {
         let mut server =
-            Self { http2: Connection::new(LIMITS), auto_responds: true, sent: Vec::new() };
+            Self { http2: Connection::new(limits), auto_responds: true, sent: Vec::new() };
         server.take(&[&PREFACE[..], &frames("SETTINGS 0")].concat());
         let kinds: Vec<u8> = server.sent().iter().map(|frame| frame.kind).collect();
         assert_eq!(kinds, [4, 8, 4], "our settings, our window, and that theirs came");

@@ -1,7 +1,7 @@
 //! Flow control in both directions.
 
 use bytes::Bytes;
-use quorate_http2::{Event, hpack};
+use quorate_http2::{ConnectionLimits, Event, hpack};
 
 use crate::server::{LIMITS, RESPONSE_BODY, Server, frames, request};
 
@@ -158,4 +158,50 @@ fn data_beyond_the_receive_window_is_refused() {
         }
     }
     assert!(reset);
+}
+
+/// WINDOWS-1. If each change visited each stream, this would take ten billion steps.
+#[test]
+fn the_initial_window_may_change_any_number_of_times() {
+    const STREAMS: u32 = 50_000;
+    let mut server = Server::with_limits(ConnectionLimits { streams: STREAMS, ..LIMITS });
+    server.take(&frames("SETTINGS 0 0x0004 0; WINDOW_UPDATE 0 1000000"));
+    for number in 0..STREAMS {
+        server.take(&request(2 * number + 1));
+    }
+    let changes = frames("SETTINGS 0 0x0004 100; SETTINGS 0 0x0004 0");
+    for _ in 0..100_000 {
+        server.take(&changes);
+    }
+    assert_eq!(server.http2.fault(), None);
+    assert!(server.sent().iter().all(|frame| frame.kind != 0));
+    server.take(&frames("SETTINGS 0 0x0004 100"));
+    let responses = server.sent().into_iter().filter(|frame| frame.payload == RESPONSE_BODY);
+    assert_eq!(responses.count(), STREAMS as usize);
+}
+
+#[test]
+fn a_larger_initial_window_opens_only_the_windows_that_it_makes_positive() {
+    let mut server = Server::new();
+    server.take(&frames("SETTINGS 0 0x0004 4; HEADERS 1+whole get"));
+    server.take(&frames("SETTINGS 0 0x0004 1; HEADERS 3+whole get"));
+    server.sent();
+    // The window of stream 1 grows from -3 to -2, and then to 0.
+    server.take(&frames("WINDOW_UPDATE 1 1"));
+    server.take(&frames("SETTINGS 0 0x0004 3"));
+    let sent = server.sent().into_iter().filter(|frame| frame.kind == 0);
+    let lens: Vec<_> = sent.map(|frame| (frame.stream, frame.payload.len())).collect();
+    assert_eq!(lens, [(3, 2)]);
+    server.take(&frames("SETTINGS 0 0x0004 5"));
+    assert_eq!(data(&mut server, 1), (vec![2], true));
+}
+
+#[test]
+fn a_window_that_was_used_or_closed_does_not_limit_the_initial_window() {
+    let mut server = manual_server();
+    server.take(&frames("HEADERS 1+whole get; WINDOW_UPDATE 1 100"));
+    begin(&mut server, 1, vec![b'x'; 100]);
+    server.take(&frames("HEADERS 3+whole get; WINDOW_UPDATE 3 100; RST_STREAM 3 8"));
+    server.take(&frames("SETTINGS 0 0x0004 2147483647"));
+    assert_eq!(server.http2.fault(), None);
 }
