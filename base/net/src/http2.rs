@@ -6,7 +6,7 @@
 //! there is room for it.
 //!
 //! Each poll of the connection polls only the calls that were woken. A call is cancelled when its
-//! stream is reset, and all calls are cancelled when the connection ends.
+//! stream is reset or its deadline passes, and all calls are cancelled when the connection ends.
 //!
 //! CALLS-1: while the client does not read responses, no more requests are accepted, and at most
 //!     one piece of each response is buffered. While too many bytes wait (`buffered`), other calls
@@ -19,6 +19,7 @@ mod body;
 mod buffered;
 mod call;
 mod convert;
+mod deadlines;
 mod wakers;
 
 use std::cell::Cell;
@@ -27,6 +28,7 @@ use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
 
 use axum_core::body::Body;
 use bytes::{Bytes, BytesMut};
@@ -34,6 +36,7 @@ use http::{Method, Response, StatusCode};
 use quorate_http2::{Connection, ConnectionLimits, Event, Reason, Request};
 use quorate_planted::test_assert;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::Instant;
 
 use crate::limits::Role;
 use crate::memory::{
@@ -47,6 +50,8 @@ use body::BodySender;
 use buffered::{LONG_READ_BYTES, Reserve};
 use call::{Call, CallSize, Encoded, ResponseFuture};
 pub use call::{Continuous, WakesItself};
+use deadlines::Deadlines;
+pub use deadlines::parse_grpc_timeout;
 use wakers::{CallWaker, Wakers};
 
 /// Flow-control windows for requests, in bytes.
@@ -87,7 +92,7 @@ pub(crate) struct Serving<'a, H: Handler> {
     /// See [`Self::progress`].
     progress: u64,
     /// Requests whose messages are expected in the same read.
-    expected: Vec<(u32, H::Method, Arc<Request>)>,
+    expected: Vec<(u32, H::Method, Head)>,
     calls: BTreeMap<u32, Call<'a>>,
     /// Calls that wait until the client reads responses.
     delayed: BTreeSet<u32>,
@@ -106,8 +111,18 @@ pub(crate) struct Serving<'a, H: Handler> {
     port: &'a Port<H>,
     client: &'a Client,
     certificate: Option<ClientCertificate>,
-    /// Ready when the server stops. It uses the waker of stream 0, which no call has.
-    shutdown: Option<(Shutdown, Arc<CallWaker>)>,
+    deadlines: Deadlines,
+    /// Ready when the server stops.
+    shutdown: Option<Shutdown>,
+    /// The waker of stream 0, which no call has. `deadlines` and `shutdown` use it.
+    waker: Arc<CallWaker>,
+}
+
+/// A request whose call has not started yet.
+struct Head {
+    request: Arc<Request>,
+    is_grpc: bool,
+    timeout: Option<Duration>,
 }
 
 type Shutdown = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -136,7 +151,7 @@ impl<'a, H: Handler> Serving<'a, H> {
         shutdown: impl Future<Output = ()> + Send + 'static,
     ) -> Self {
         let mut wakers = Wakers::default();
-        let shutdown: Shutdown = Box::pin(shutdown);
+        let waker = wakers.get(0);
         let limits = ConnectionLimits {
             streams: port.max_streams,
             stream_window: STREAM_WINDOW,
@@ -160,7 +175,9 @@ impl<'a, H: Handler> Serving<'a, H> {
             call_bytes: 0,
             urgent_bytes: 0,
             charge: ConnectionCharge::new(client),
-            shutdown: Some((shutdown, wakers.get(0))),
+            deadlines: Deadlines::new(waker.clone().into()),
+            shutdown: Some(Box::pin(shutdown)),
+            waker,
             wakers,
             woken: vec![0],
             port,
@@ -354,8 +371,8 @@ impl<'a, H: Handler> Serving<'a, H> {
         self.partial.clear();
         self.partial.extend_from_slice(input);
         // The messages of these requests did not arrive in this read.
-        for (stream, _, request) in std::mem::take(&mut self.expected) {
-            self.begin(stream, &request, false);
+        for (stream, _, head) in std::mem::take(&mut self.expected) {
+            self.begin(stream, &head, false);
         }
     }
 
@@ -363,16 +380,22 @@ impl<'a, H: Handler> Serving<'a, H> {
     /// which checks their origin.
     fn request(&mut self, stream: u32, request: Arc<Request>, ended: bool) {
         self.stream.open.stage.request_received();
+        let is_grpc = is_grpc(&request);
+        let timeout = if is_grpc { deadlines::timeout(&request) } else { Ok(None) };
+        let head = match timeout {
+            Ok(timeout) => Head { request, is_grpc, timeout },
+            Err(error) => return self.http2.head(stream, &error.head(), true),
+        };
         if !ended
             && self.port.role == Role::Client
             && self.expected.len() < MAX_EXPECTED
-            && is_grpc(&request)
-            && request.get(b"origin").is_none()
-            && let Some(method) = H::method(request.path())
+            && is_grpc
+            && head.request.get(b"origin").is_none()
+            && let Some(method) = H::method(head.request.path())
         {
-            self.expected.push((stream, method, request));
+            self.expected.push((stream, method, head));
         } else {
-            self.begin(stream, &request, ended);
+            self.begin(stream, &head, ended);
         }
     }
 
@@ -380,12 +403,12 @@ impl<'a, H: Handler> Serving<'a, H> {
         let mut expected = self.expected.iter();
         // Search from the back: DATA usually comes right after its HEADERS frame.
         if let Some(at) = expected.rposition(|(expected, ..)| *expected == stream) {
-            let (_, method, request) = self.expected.swap_remove(at);
+            let (_, method, head) = self.expected.swap_remove(at);
             if ended {
-                return self.call(stream, method, &request, data);
+                return self.call(stream, method, &head, data);
             }
             // The request continues in another frame, so fall back to the streaming path.
-            self.begin(stream, &request, false);
+            self.begin(stream, &head, false);
         }
         if let Some(call) = self.calls.get(&stream)
             && let Some(body) = &call.body
@@ -395,7 +418,7 @@ impl<'a, H: Handler> Serving<'a, H> {
     }
 
     /// Starts a call whose message has arrived completely.
-    fn call(&mut self, stream: u32, method: H::Method, request: &Request, message: &[u8]) {
+    fn call(&mut self, stream: u32, method: H::Method, head: &Head, message: &[u8]) {
         // `message` points into the thread's shared read buffer, which the call will outlive.
         let message = Bytes::copy_from_slice(message);
         // A write keeps its request and its proposal.
@@ -404,7 +427,7 @@ impl<'a, H: Handler> Serving<'a, H> {
         let client = self.client;
         let certificate = self.certificate.as_ref();
         let call = || -> ResponseFuture<'a> {
-            let admitted = match handler.admit(method, request, certificate) {
+            let admitted = match handler.admit(method, &head.request, certificate) {
                 Ok(admitted) => admitted,
                 Err(refusal) => return Encoded::ready(*refusal, client, true),
             };
@@ -419,13 +442,14 @@ impl<'a, H: Handler> Serving<'a, H> {
         };
         let handling = panics::catch(&self.port.counters, call)
             .unwrap_or_else(|_| Encoded::ready(panics::response(true), client, true));
-        self.start(stream, handling, true, None, size);
+        self.start(stream, handling, head, None, size);
     }
 
     /// Starts any other request.
-    fn begin(&mut self, stream: u32, head: &Request, ended: bool) {
-        let purpose = H::input_purpose(head.path());
-        let is_urgent = purpose == Purpose::Renewal || H::method(head.path()).is_some();
+    fn begin(&mut self, stream: u32, head: &Head, ended: bool) {
+        let path = head.request.path();
+        let purpose = H::input_purpose(path);
+        let is_urgent = purpose == Purpose::Renewal || H::method(path).is_some();
         let (sender, body) = if ended {
             (None, Body::empty())
         } else {
@@ -434,8 +458,8 @@ impl<'a, H: Handler> Serving<'a, H> {
         };
         let handler = &*self.port.handler;
         let client = self.client;
-        let is_grpc = is_grpc(head);
-        let mut request = convert::request(head, body);
+        let is_grpc = head.is_grpc;
+        let mut request = convert::request(&head.request, body);
         if let Some(request) = &mut request {
             if let Some(certificate) = &self.certificate {
                 request.extensions_mut().insert(certificate.clone());
@@ -443,8 +467,9 @@ impl<'a, H: Handler> Serving<'a, H> {
             self.stream.open.add_extensions(request.extensions_mut());
         }
         // A few compressed bytes can expand to a long head, and the call may not be polled yet.
-        let fields = head.fields().map(|(name, value)| FIELD_BYTES + name.len() + value.len());
-        let bytes = STREAM_BYTES + (head.path().len() + fields.sum::<usize>()) as u64;
+        let fields = head.request.fields();
+        let fields = fields.map(|(name, value)| FIELD_BYTES + name.len() + value.len());
+        let bytes = STREAM_BYTES + (path.len() + fields.sum::<usize>()) as u64;
         guard::note_growth(&self.port.counters, bytes);
         let handling = async move {
             let memory = CallMemory::with_backpressure(client);
@@ -457,14 +482,14 @@ impl<'a, H: Handler> Serving<'a, H> {
             let response = handler.respond(&memory, request).await;
             Encoded::new(response, memory, is_grpc, is_head)
         };
-        self.start(stream, Box::pin(handling), is_grpc, sender, CallSize { bytes, is_urgent });
+        self.start(stream, Box::pin(handling), head, sender, CallSize { bytes, is_urgent });
     }
 
     fn start(
         &mut self,
         stream: u32,
         handling: ResponseFuture<'a>,
-        is_grpc: bool,
+        head: &Head,
         body: Option<BodySender>,
         size: CallSize,
     ) {
@@ -477,12 +502,20 @@ impl<'a, H: Handler> Serving<'a, H> {
             // REFUSED_STREAM tells the client that nothing was processed, so it can safely retry.
             return self.http2.reset(stream, Reason::Refused);
         }
-        let call = Call::new(handling, is_grpc, self.wakers.get(stream), body, size);
+        let call = Call::new(handling, head.is_grpc, self.wakers.get(stream), body, size);
         self.calls.insert(stream, call);
         self.call_bytes += size.bytes;
         self.urgent_bytes += size.urgent_bytes();
         // Poll immediately: many reads complete without ever waiting.
         self.poll_call(stream);
+        // Only a call that waits reads the clock.
+        if let Some(timeout) = head.timeout
+            && let Some(call) = self.calls.get_mut(&stream)
+        {
+            let deadline = Instant::now() + timeout;
+            call.deadline = Some(deadline);
+            self.deadlines.wake_by(deadline);
+        }
     }
 
     /// Polls the calls that were woken.
@@ -491,7 +524,11 @@ impl<'a, H: Handler> Serving<'a, H> {
         self.wakers.take_woken(context, &mut woken);
         for stream in woken.drain(..) {
             match stream {
-                0 => self.poll_shutdown(),
+                0 => {
+                    self.waker.reset();
+                    self.poll_shutdown();
+                    self.end_expired_calls();
+                }
                 stream => self.poll_call(stream),
             }
         }
@@ -500,14 +537,25 @@ impl<'a, H: Handler> Serving<'a, H> {
     }
 
     fn poll_shutdown(&mut self) {
-        if let Some((shutdown, waker)) = &mut self.shutdown {
-            waker.reset();
-            let waker = Waker::from(waker.clone());
+        if let Some(shutdown) = &mut self.shutdown {
+            let waker = Waker::from(self.waker.clone());
             let mut context = Context::from_waker(&waker);
             if shutdown.as_mut().poll(&mut context).is_ready() {
                 self.shutdown = None;
                 self.http2.stop();
             }
+        }
+    }
+
+    /// Ends the calls whose deadlines have passed (DEADLINE-1).
+    fn end_expired_calls(&mut self) {
+        let unsorted = self.calls.range(self.deadlines.first_unsorted()..);
+        let unsorted = unsorted.map(|(stream, call)| (*stream, call.deadline));
+        for stream in self.deadlines.expire(unsorted) {
+            if let Some(call) = self.calls.get(&stream) {
+                call.send_expiry(&mut self.http2, stream);
+            }
+            self.end(stream);
         }
     }
 
@@ -558,6 +606,9 @@ impl<'a, H: Handler> Serving<'a, H> {
         if let Some(call) = self.calls.remove(&stream) {
             self.call_bytes -= call.size.bytes;
             self.urgent_bytes -= call.size.urgent_bytes();
+            if let Some(deadline) = call.deadline {
+                self.deadlines.remove(stream, deadline);
+            }
             self.wakers.put_back(call.waker);
             self.delayed.remove(&stream);
             if self.paused.remove(&stream) {

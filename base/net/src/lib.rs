@@ -42,7 +42,7 @@ pub use accept::accept;
 pub use connection::http1_builder;
 pub use counters::{Counters, TlsResults};
 pub use guard::guard_memory;
-pub use http2::{Continuous, WakesItself};
+pub use http2::{Continuous, WakesItself, parse_grpc_timeout};
 pub use listener::{ListenError, Listener};
 pub use open::{
     CONNECTION, OpenConnection, OpenConnections, connection_id, note_user, spawn_for_client,

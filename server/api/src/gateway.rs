@@ -21,7 +21,6 @@ mod upgrade;
 use std::collections::HashMap;
 use std::pin::Pin;
 use std::sync::LazyLock;
-use std::time::Duration;
 
 use axum_core::body::Body;
 use bytes::Bytes;
@@ -290,26 +289,12 @@ fn deadline(headers: &HeaderMap) -> Result<Option<Instant>, Status> {
     let Some(value) = headers.get("grpc-timeout") else {
         return Ok(None);
     };
-    let text = String::from_utf8_lossy(value.as_bytes());
-    let Some(timeout) = parse_timeout(&text) else {
+    let Some(timeout) = quorate_net::parse_grpc_timeout(value.as_bytes()) else {
+        let text = String::from_utf8_lossy(value.as_bytes());
         return Err(Status::invalid_argument(format!("invalid grpc-timeout: {text}")));
     };
     // A timeout beyond the range of the clock counts as none.
     Ok(Instant::now().checked_add(timeout))
-}
-
-fn parse_timeout(text: &str) -> Option<Duration> {
-    let (unit_start, unit) = text.char_indices().last()?;
-    let number: u64 = text[..unit_start].parse().ok()?;
-    match unit {
-        'H' => number.checked_mul(3_600).map(Duration::from_secs),
-        'M' => number.checked_mul(60).map(Duration::from_secs),
-        'S' => Some(Duration::from_secs(number)),
-        'm' => Some(Duration::from_millis(number)),
-        'u' => Some(Duration::from_micros(number)),
-        'n' => Some(Duration::from_nanos(number)),
-        _ => None,
-    }
 }
 
 fn refused(status: &Status) -> Response<Body> {

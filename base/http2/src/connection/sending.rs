@@ -155,6 +155,16 @@ impl Connection {
         self.write(stream);
     }
 
+    /// Ends a response early with `trailers`. If data still waits for the client, resets the stream
+    /// instead, because the trailers would wait behind that data.
+    pub fn abort(&mut self, stream: u32, trailers: Bytes) {
+        if self.streams.get(&stream).is_some_and(|state| state.body.is_empty()) {
+            self.end(stream, Some(trailers));
+        } else {
+            self.reset(stream, Reason::Cancel);
+        }
+    }
+
     /// Resets a stream.
     pub fn reset(&mut self, stream: u32, reason: Reason) {
         if let Some(state) = self.remove(stream) {

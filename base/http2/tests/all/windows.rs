@@ -205,3 +205,16 @@ fn a_window_that_was_used_or_closed_does_not_limit_the_initial_window() {
     server.take(&frames("SETTINGS 0 0x0004 2147483647"));
     assert_eq!(server.http2.fault(), None);
 }
+
+#[test]
+fn an_aborted_response_ends_with_trailers_unless_its_data_waits() {
+    for (data_bytes, last_kind) in [(100, 1), (100_000, 3)] {
+        let mut server = manual_server();
+        server.take(&request(1));
+        begin(&mut server, 1, vec![b'x'; data_bytes]);
+        server.http2.abort(1, Bytes::from_static(b"\x00\x01a\x01b"));
+        server.write();
+        assert_eq!(server.sent().last().map(|frame| frame.kind), Some(last_kind));
+        assert_eq!(server.http2.buffered(), 0);
+    }
+}

@@ -9,9 +9,11 @@ use bytes::Bytes;
 use http::Response;
 use hyper::body::Body as _;
 use quorate_http2::{Connection, Reason};
+use tokio::time::Instant;
 
 use super::body::BodySender;
 use super::convert;
+use super::deadlines::TimeoutError;
 use super::wakers::CallWaker;
 use crate::memory::{ALLOWANCE_BYTES, CallMemory, Client};
 use crate::{Counters, panics};
@@ -43,6 +45,7 @@ pub(super) struct Call<'a> {
     /// Receives the rest of the request's body.
     pub(super) body: Option<BodySender>,
     pub(super) size: CallSize,
+    pub(super) deadline: Option<Instant>,
 }
 
 enum Work<'a> {
@@ -134,12 +137,20 @@ impl<'a> Call<'a> {
         body: Option<BodySender>,
         size: CallSize,
     ) -> Self {
-        Self { work: Work::Handling(handling), is_grpc, waker, body, size }
+        Self { work: Work::Handling(handling), is_grpc, waker, body, size, deadline: None }
     }
 
     /// See [`Continuous`].
     pub(super) fn is_continuous(&self) -> bool {
         matches!(&self.work, Work::Sending(sending) if sending.is_continuous)
+    }
+
+    /// Ends the response with the status DeadlineExceeded.
+    pub(super) fn send_expiry(&self, http2: &mut Connection, stream: u32) {
+        match self.work {
+            Work::Handling(_) => http2.head(stream, &TimeoutError::Expired.head(), true),
+            Work::Sending(_) => http2.abort(stream, TimeoutError::Expired.trailers()),
+        }
     }
 
     /// Continues the response. Ready when all of it was passed to `http2`.

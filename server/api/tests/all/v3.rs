@@ -3,6 +3,7 @@
 mod buffered;
 mod console;
 mod crowd;
+mod deadlines;
 mod extremes;
 mod gateway;
 mod golden;
