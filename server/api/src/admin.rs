@@ -5,6 +5,7 @@ mod diagnosis;
 mod health;
 mod metrics;
 mod process;
+mod renderer;
 
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use axum_core::body::Body;
 use http::{Method, Request, Response, StatusCode};
 use quorate_node::Node;
 
-pub(crate) use metrics::Renderer;
+pub(crate) use renderer::Renderer;
 
 use crate::Config;
 use crate::version::{API_VERSION, CLUSTER_VERSION};
@@ -43,7 +44,7 @@ pub(crate) async fn monitor(
     line: RequestLine<'_>,
 ) -> Response<Body> {
     match line.path {
-        b"/metrics" => metrics::respond(node, renderer).await,
+        b"/metrics" => renderer.respond(node, line.accepts_gzip()).await,
         b"/health" => health::health(node, line).await,
         path if path.starts_with(b"/livez") || path.starts_with(b"/readyz") => {
             health::probe(node, line).await

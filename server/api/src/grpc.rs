@@ -14,6 +14,7 @@ mod cluster;
 mod decoder;
 mod descriptors;
 pub(crate) mod encode;
+mod encoding;
 mod event;
 mod hash;
 mod health;

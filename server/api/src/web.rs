@@ -10,7 +10,7 @@ pub(crate) mod response;
 use axum_core::body::Body;
 use axum_core::response::IntoResponse;
 use bytes::Bytes;
-use http::header::{self, HeaderName, HeaderValue};
+use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
 use hyper::body::Body as _;
 use quorate_net::body::next_frame;
@@ -27,12 +27,37 @@ pub(crate) struct RequestLine<'a> {
     pub(crate) method: &'a Method,
     pub(crate) path: &'a [u8],
     pub(crate) query: Option<&'a str>,
+    pub(crate) headers: &'a HeaderMap,
 }
 
 impl<'a> RequestLine<'a> {
     /// `path` replaces the request's own, which may be escaped.
     pub(crate) fn of(request: &'a Request<Body>, path: &'a [u8]) -> Self {
-        Self { method: request.method(), path, query: request.uri().query() }
+        Self {
+            method: request.method(),
+            path,
+            query: request.uri().query(),
+            headers: request.headers(),
+        }
+    }
+
+    /// Whether `Accept-Encoding` allows gzip. Source: RFC 9110 §12.5.3.
+    pub(crate) fn accepts_gzip(&self) -> bool {
+        let values = self.headers.get_all(header::ACCEPT_ENCODING).iter();
+        let lists = values.filter_map(|value| value.to_str().ok());
+        let mut accepts_any = false;
+        for item in lists.flat_map(|list| list.split(',')) {
+            let (coding, weight) = item.split_once(';').unwrap_or((item, "q=1"));
+            let weight =
+                weight.trim().strip_prefix(['q', 'Q']).and_then(|rest| rest.strip_prefix('='));
+            let is_allowed =
+                weight.is_some_and(|weight| weight.parse().is_ok_and(|q: f32| q > 0.0));
+            if coding.trim().eq_ignore_ascii_case("gzip") {
+                return is_allowed;
+            }
+            accepts_any |= coding.trim() == "*" && is_allowed;
+        }
+        accepts_any
     }
 }
 

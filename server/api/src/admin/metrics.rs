@@ -6,74 +6,23 @@
 //! Source: docs/spec/v3-api.md §3.5, docs/spec/v2-api.md §3.2.
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use axum_core::body::Body;
-use axum_core::response::IntoResponse;
 use bytes::Bytes;
-use http::header::CONTENT_TYPE;
-use http::{Response, StatusCode};
 use quorate_diagnosis::{Check, settings_checksum};
 use quorate_metrics::{Bounds, Text};
 use quorate_net::memory::{self, Purpose};
 use quorate_net::task::spawn_blocking;
 use quorate_stream::WatchLimits;
-use tokio::sync::watch;
 
 use super::process;
 use crate::grpc::EMPTY_BYTES;
 use crate::version::{API_VERSION, GIT_SHA, QUORATE_VERSION, minor};
-use crate::web::text_response;
 use quorate_node::metrics::{CHECKS, LOST_LOG_LINES, Metrics, StepBounds};
 use quorate_node::{Node, Work};
 use quorate_store::ReplicatedState;
 
-/// Renders the metrics once for all callers that wait.
-#[derive(Default)]
-pub(crate) struct Renderer {
-    /// The next rendering, until it begins. A caller never gets numbers from before its request.
-    next: Mutex<Option<watch::Receiver<Option<Bytes>>>>,
-    /// Held during a rendering.
-    turn: tokio::sync::Mutex<()>,
-}
-
-impl Renderer {
-    /// Returns the text; `None` if rendering has panicked.
-    async fn text(self: &Arc<Self>, node: &Node) -> Option<Bytes> {
-        let mut receiver = self.next().get_or_insert_with(|| self.spawn(node.clone())).clone();
-        receiver.wait_for(Option::is_some).await.ok()?.clone()
-    }
-
-    /// In a task of its own, because a caller's task may pause while its client does not read.
-    fn spawn(self: &Arc<Self>, node: Node) -> watch::Receiver<Option<Bytes>> {
-        let (sender, receiver) = watch::channel(None);
-        let renderer = self.clone();
-        tokio::spawn(async move {
-            let _turn = renderer.turn.lock().await;
-            renderer.next().take();
-            sender.send_replace(collect(node).await);
-        });
-        receiver
-    }
-
-    fn next(&self) -> MutexGuard<'_, Option<watch::Receiver<Option<Bytes>>>> {
-        self.next.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// Answers `/metrics`. It never waits for memory, so that a shortage can be seen.
-pub(super) async fn respond(node: &Node, renderer: &Arc<Renderer>) -> Response<Body> {
-    let Some(text) = renderer.text(node).await else {
-        return text_response(
-            StatusCode::INTERNAL_SERVER_ERROR,
-            "failed to render metrics; see the member's log for the panic\n",
-        );
-    };
-    let kind = "text/plain; version=0.0.4; charset=utf-8";
-    ([(CONTENT_TYPE, kind)], text).into_response()
-}
-
-async fn collect(node: Node) -> Option<Bytes> {
+/// Returns the text; `None` if rendering has panicked.
+pub(super) async fn collect(node: Node) -> Option<Bytes> {
     let mut out = Text::new(include_str!("../../../../docs/metrics.md"));
     node.view_cluster(|replicated| state(&mut out, &node, replicated)).await;
     out.gauge("quorate_data_format", node.reader().format().await);

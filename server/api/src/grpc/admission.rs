@@ -14,6 +14,7 @@ use quorate_store::Requester;
 use quorate_store::auth::Refusal;
 use tonic::Status;
 
+use super::encoding::Encoding;
 use super::policy::{Permission, Policy, Requires};
 use super::{Api, status};
 
@@ -24,6 +25,7 @@ pub struct Admitted {
     pub(super) span: Option<RequestSpan>,
     /// Whether the call ends when there is no leader.
     pub(super) needs_leader: bool,
+    pub(super) encoding: Encoding,
 }
 
 impl Api {
@@ -72,6 +74,7 @@ impl Api {
         let tracer = node.process().tracer();
         Ok(Admitted {
             caller: caller(&header, certificate),
+            encoding: Encoding::of(header("grpc-encoding")),
             span: tracer.and_then(|tracer| tracer.call(method.service(), method.name(), header)),
             needs_leader,
         })

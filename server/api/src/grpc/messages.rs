@@ -10,6 +10,7 @@ use std::task::{Context, Poll, ready};
 
 use axum_core::body::Body;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::{Stream, StreamExt, stream};
 use http::Response;
 use http_body_util::StreamBody;
@@ -19,6 +20,7 @@ use tokio::time::{Sleep, sleep};
 use tonic::{Code, Status};
 
 use super::descriptors::input;
+use super::encoding::Encoding;
 use super::unary::{self, PREFIX_BYTES};
 use super::{status, wire};
 use quorate_net::body::{BodyError, InputBuffer, MAX_ANONYMOUS_BYTES, PAUSE_TIMEOUT};
@@ -98,10 +100,19 @@ pub(crate) fn input_purpose(method: Method) -> Purpose {
     Purpose::Input
 }
 
+/// The body of a streaming call's request.
+pub(super) struct RequestBody {
+    pub(super) body: Body,
+    pub(super) encoding: Encoding,
+}
+
 /// The requests of a streaming call.
 pub(super) struct Messages<Q> {
     memory: CallMemory<'static>,
     body: Body,
+    encoding: Encoding,
+    /// The next message, while it is being decompressed.
+    decompressing: Option<BoxFuture<'static, Result<Bytes, Status>>>,
     /// At most one message and one HTTP/2 frame.
     received: InputBuffer,
     /// Maximum message size, in bytes.
@@ -117,7 +128,7 @@ pub(super) struct Messages<Q> {
 impl<Q: Message + Default> Messages<Q> {
     pub(super) fn new(
         memory: &CallMemory<'_>,
-        body: Body,
+        RequestBody { body, encoding }: RequestBody,
         limit: usize,
         call: &Call<Arc<Metrics>>,
         admit_long: AdmitLong,
@@ -125,6 +136,8 @@ impl<Q: Message + Default> Messages<Q> {
         Self {
             memory: memory.share(),
             body,
+            encoding,
+            decompressing: None,
             received: InputBuffer::new(memory.client(), input_purpose(call.method)),
             limit,
             pause: None,
@@ -145,8 +158,8 @@ impl<Q: Message + Default> Messages<Q> {
     ) -> Poll<Option<Result<Q, Status>>> {
         loop {
             // One frame can hold several messages, so drain the buffer before reading more.
-            if let Some(message) = self.take(context).transpose() {
-                return Poll::Ready(Some(message));
+            if let Some(message) = ready!(self.poll_buffered(context))? {
+                return Poll::Ready(Some(self.decode(message)));
             }
             let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) else {
                 return self.poll_pause(context).map(|status| Some(Err(status)));
@@ -188,31 +201,65 @@ impl<Q: Message + Default> Messages<Q> {
         Poll::Ready(status::broken(&BodyError::TimedOut))
     }
 
+    /// Returns the next message, decompressed, if it was received completely.
+    fn poll_buffered(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
+        let mut decompressing = match self.decompressing.take() {
+            Some(decompressing) => decompressing,
+            None => {
+                let is_compressed = unary::is_compressed(&self.received);
+                match self.take(context)? {
+                    Some(message) if is_compressed => self.decompress(context, message),
+                    message => return Poll::Ready(Ok(message)),
+                }
+            }
+        };
+        let polled = decompressing.as_mut().poll(context);
+        if polled.is_pending() {
+            self.decompressing = Some(decompressing);
+        }
+        polled.map_ok(Some)
+    }
+
+    fn decompress(
+        &self,
+        context: &mut Context<'_>,
+        message: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, Status>> {
+        let Self { encoding, limit, method, .. } = *self;
+        let memory = self.memory.share();
+        let admit_long = std::future::ready((self.admit_long)(context));
+        Box::pin(async move {
+            encoding.decompress(&memory, input_purpose(method), message, limit, admit_long).await
+        })
+    }
+
     /// Takes a message if it was received completely.
-    fn take(&mut self, context: &mut Context<'_>) -> Result<Option<Q>, Status> {
+    fn take(&mut self, context: &mut Context<'_>) -> Result<Option<Bytes>, Status> {
         if self.received.len() < PREFIX_BYTES {
             return Ok(None);
         }
         // The prefix is enough to reject a message, before the rest of it is buffered.
         let len = unary::announced(&self.received, self.limit)?;
-        let is_long = len > MAX_ANONYMOUS_BYTES;
-        if is_long {
+        if len > MAX_ANONYMOUS_BYTES {
             (self.admit_long)(context)?;
         }
         let framed_len = PREFIX_BYTES + len;
         if self.received.len() < framed_len {
             return Ok(None);
         }
-        let message = self.received.take(&self.memory, framed_len).slice(PREFIX_BYTES..);
-        self.metrics.received(self.method, len);
-        if !is_long {
-            return unary::decode(message).map(Some);
+        Ok(Some(self.received.take(&self.memory, framed_len).slice(PREFIX_BYTES..)))
+    }
+
+    fn decode(&self, message: Bytes) -> Result<Q, Status> {
+        self.metrics.received(self.method, message.len());
+        if message.len() <= MAX_ANONYMOUS_BYTES {
+            return unary::decode(message);
         }
         // The stream keeps only a part of the decoded request, and counts that itself.
         let mut elements = self.memory.client().reservation(Purpose::Input);
         let bytes = wire::element_bytes(input(self.method), &message, 0);
         elements.try_resize(bytes).map_err(status::no_memory)?;
-        unary::decode(message).map(Some)
+        unary::decode(message)
     }
 }
 
@@ -234,6 +281,7 @@ mod tests {
     fn messages(body: Body) -> Messages<WatchRequest> {
         let method = Method::find("/etcdserverpb.Watch/Watch").expect("a method");
         let call = Call::begin(Arc::default(), method, None);
+        let body = RequestBody { body, encoding: Encoding::Unsupported };
         Messages::new(&CallMemory::for_member(), body, 100, &call, Box::new(|_| Ok(())))
     }
 

@@ -20,7 +20,7 @@ use tonic::{Code, Status};
 
 use super::Api;
 use super::descriptors::DESCRIPTOR_POOL;
-use super::messages::{self, Messages};
+use super::messages::{self, Messages, RequestBody};
 
 pub(super) const PATHS: [&str; 2] = [
     "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
@@ -78,7 +78,7 @@ impl Api {
         let header = |name: &str| request.headers().get(name).map(HeaderValue::as_bytes);
         let admitted = self.admit(HEALTH_CHECK, header, request.extensions().get())?;
         let call = Call::begin(UNREPORTED.clone(), HEALTH_CHECK, admitted.span);
-        let body = request.into_body();
+        let body = RequestBody { body: request.into_body(), encoding: admitted.encoding };
         // No request is long enough to need a login.
         let admit_long = Box::new(|_: &mut std::task::Context<'_>| Ok(()));
         let mut requests = Messages::new(memory, body, MAX_REQUEST_BYTES, &call, admit_long);

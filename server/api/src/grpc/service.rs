@@ -17,15 +17,16 @@ use bytes::Bytes;
 use futures_util::{FutureExt as _, TryFutureExt as _};
 use http::{HeaderValue, Request, Response};
 use quorate_net::body::MAX_ANONYMOUS_BYTES;
-use quorate_net::memory::{ALLOWANCE_BYTES, CallMemory};
+use quorate_net::memory::{ALLOWANCE_BYTES, CallMemory, Purpose};
 use quorate_net::{CallResponse, Continuous};
 use tonic::{Code, Status};
 
 use super::admission::Admitted;
 use super::cluster::ClusterApi;
 use super::descriptors::input;
+use super::encoding::Encoding;
 use super::maintenance::MaintenanceApi;
-use super::messages::{self, Messages, Responses};
+use super::messages::{self, Messages, RequestBody, Responses};
 use super::mirror::MirrorApi;
 use super::policy::{Effect, Permission, Policy};
 use super::recipes::RecipeApi;
@@ -141,7 +142,10 @@ impl Api {
         let metrics = self.node.metrics();
         let caller = &admitted.caller;
         let call = Call::begin(&**metrics, Method::Unary(method), admitted.span);
-        let result = match self.receive(memory, call.method, caller, payload).await {
+        let result = match self
+            .receive(memory, call.method, caller, payload, admitted.encoding)
+            .await
+        {
             Ok(message) => {
                 metrics.received_bytes.add(message.len() as u64);
                 // Boxed to keep the future of the frequent calls small.
@@ -189,6 +193,7 @@ impl Api {
         method: Method,
         caller: &Caller,
         payload: Payload,
+        encoding: Encoding,
     ) -> Result<Bytes, Status> {
         let limit = self.max_request_bytes(method);
         let received = match payload {
@@ -200,7 +205,16 @@ impl Api {
                 unary::receive(memory, body, limit, admit_long).await?
             }
         };
-        let message = unary::message(received, limit)?;
+        let is_compressed = unary::is_compressed(&received);
+        let mut message = unary::message(received, limit)?;
+        if is_compressed {
+            // Boxed to keep the future of the frequent calls small.
+            let admit_long = self.admit_long(method, caller).boxed();
+            message = encoding
+                .decompress(memory, Purpose::Input, message, limit, admit_long)
+                .boxed()
+                .await?;
+        }
         if message.len() > SHORT_REQUEST_BYTES {
             // Boxed to keep the future of the frequent calls small.
             Box::pin(self.reserve_for_decoding(memory, method, caller, &message)).await?;
@@ -315,7 +329,7 @@ impl Api {
         admitted: Admitted,
         request: Request<Body>,
     ) -> Response<Body> {
-        let body = request.into_body();
+        let body = RequestBody { body: request.into_body(), encoding: admitted.encoding };
         let metrics = self.node.metrics().clone();
         let call = Call::begin(metrics, Method::Stream(method), admitted.span);
         let needs_apply = Policy::of(Method::Stream(method)).needs_apply;
@@ -362,7 +376,7 @@ impl Api {
         &self,
         memory: &CallMemory<'_>,
         caller: &Caller,
-        body: Body,
+        body: RequestBody,
         call: &Call<Arc<Metrics>>,
     ) -> Messages<Q> {
         let api = self.clone();
@@ -378,10 +392,10 @@ impl Api {
         &self,
         memory: &CallMemory<'_>,
         caller: &Caller,
-        body: Body,
+        RequestBody { body, encoding }: RequestBody,
         call: &Call<Arc<Metrics>>,
     ) -> Result<Q, Status> {
-        let message = self.receive(memory, call.method, caller, Payload::Arriving(body));
+        let message = self.receive(memory, call.method, caller, Payload::Arriving(body), encoding);
         let message = message.await?;
         call.metrics.received(call.method, message.len());
         // Not earlier: a client can delay its request until it has lost the permission. A stream

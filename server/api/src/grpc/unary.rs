@@ -22,12 +22,14 @@ use quorate_net::memory::{CallMemory, Purpose};
 
 /// Length of a message's prefix: one byte for the compression flag, four for the length.
 pub(crate) const PREFIX_BYTES: usize = 5;
+/// The flag of a compressed message.
+const COMPRESSED: u8 = 1;
 
 /// Receives the body of a request, which contains one message of at most `limit` bytes. Calls
 /// `admit_long` as soon as the message is known to exceed [`MAX_ANONYMOUS_BYTES`].
 ///
 /// # Errors
-/// Go's gRPC errors for a message that is too large or compressed; that of `admit_long`.
+/// Go's gRPC errors for a message that is too large or has an invalid prefix; that of `admit_long`.
 pub(super) async fn receive<'a>(
     memory: &CallMemory<'_>,
     mut body: Body,
@@ -66,7 +68,7 @@ pub(super) async fn receive<'a>(
     Ok(buffer.take(memory, buffer.len()))
 }
 
-/// Returns the message in a received body.
+/// Returns the message in a received body. It may be [compressed](is_compressed).
 ///
 /// # Errors
 /// See [`receive`]; also if the body is not exactly one message.
@@ -101,13 +103,19 @@ async fn next(body: &mut Body) -> Result<Option<Bytes>, Status> {
 /// The length that the prefix at the start of `received` announces.
 ///
 /// # Errors
-/// If the message is compressed, or longer than `limit`.
+/// If the compression flag is invalid, or the message is longer than `limit`.
 pub(super) fn announced(received: &[u8], limit: usize) -> Result<usize, Status> {
-    if received[0] != 0 {
-        return Err(Status::unimplemented("grpc: Decompressor is not installed"));
+    let flag = received[0];
+    if flag > COMPRESSED {
+        return Err(Status::internal(format!("grpc: received unexpected payload format {flag}")));
     }
     let len = (&received[1..]).get_u32() as usize;
     limits::check_received(len, limit).map(|()| len)
+}
+
+/// Whether the message at the start of `received` is compressed.
+pub(super) fn is_compressed(received: &[u8]) -> bool {
+    received.first() == Some(&COMPRESSED)
 }
 
 /// Returns a buffer that contains a message's prefix, and has room for its `len` bytes.
@@ -202,7 +210,7 @@ mod tests {
             (&[&bytes[..bytes.len() - 1]], tonic::Code::Internal),
             (&[&bytes, b"x"], tonic::Code::Internal),
             (&[&[0, 0, 0, 0, 1, 0xff]], tonic::Code::Internal),
-            (&[&[1, 0, 0, 0, 0]], tonic::Code::Unimplemented),
+            (&[&[2, 0, 0, 0, 0]], tonic::Code::Internal),
         ];
         for (pieces, code) in cases {
             assert_eq!(read_pieces(pieces, 100).expect_err("refused").code(), code, "{pieces:?}");

@@ -7,6 +7,7 @@ mod deadlines;
 mod extremes;
 mod gateway;
 mod golden;
+mod gzip;
 mod history;
 pub(crate) mod http2;
 mod keep_alive;

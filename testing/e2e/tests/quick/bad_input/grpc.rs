@@ -137,7 +137,7 @@ fn malformed(target: &Target) -> Result<String> {
 
 fn frames(target: &Target) -> Result<String> {
     const NOT_ONE: &str = "the request must contain exactly one message";
-    const COMPRESSED: &str = "grpc: Decompressor is not installed";
+    const COMPRESSED: &str = "grpc: compressed flag set with identity or empty encoding";
     let valid = framed(&bytes_field(1, b"k"));
     #[rustfmt::skip]
     let cases: [(&[u8], i32, &str); 9] = [
@@ -148,8 +148,8 @@ fn frames(target: &Target) -> Result<String> {
         (&valid.repeat(2), 13, NOT_ONE),
         (&valid.repeat(10_000), 13, NOT_ONE),
         (b"\0\xff\xff\xff\xff", 8, "grpc: received message larger than max (4294967295 vs. 2097152)"),
-        (&[&[1], &valid[1..]].concat(), 12, COMPRESSED),
-        (&[&[0xff], &valid[1..]].concat(), 12, COMPRESSED),
+        (&[&[1], &valid[1..]].concat(), 13, COMPRESSED),
+        (&[&[0xff], &valid[1..]].concat(), 13, "grpc: received unexpected payload format 255"),
     ];
     for (body, code, text) in &cases {
         let found = target.call("KV/Range", body)?;
