@@ -29,6 +29,7 @@ mod port;
 mod protocol;
 mod recent;
 mod redact;
+pub mod srv;
 pub mod task;
 mod threads;
 pub mod timeouts;

@@ -13,20 +13,15 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use domain::base::iana::{Rcode, Rtype};
-use domain::base::wire::ParseError;
-use domain::base::{Name, ParsedName};
-use domain::rdata::Srv;
 use domain::resolv::StubResolver;
+use quorate_net::srv::{self, Service};
 use quorate_net::{Scheme, Url, dns};
-use tokio::time::timeout;
 
 use super::BootError;
 use crate::config::{ClusterState, Config, PeerUrls};
 
 const SERVICES: [(Scheme, &str); 2] =
     [(Scheme::Https, "etcd-server-ssl"), (Scheme::Http, "etcd-server")];
-const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 /// Pause between two searches while a member has no address.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
@@ -81,8 +76,8 @@ struct Listing {
     unresolved: Vec<String>,
     /// Why a service has no records.
     failures: Vec<String>,
-    /// The schemes of the services that have records.
-    schemes: Vec<Scheme>,
+    /// The absolute names of the services that have records.
+    names: Vec<String>,
 }
 
 /// A target that has an address.
@@ -99,21 +94,19 @@ impl Listing {
                 "" => service.to_owned(),
                 suffix => format!("{service}-{suffix}"),
             };
-            // The trailing dot makes the name absolute.
-            let name = format!("_{service}._tcp.{}.", domain.trim_end_matches('.'));
-            match targets(resolver, &name).await {
-                Ok(targets) => listing.add_service(scheme, targets).await,
-                Err(reason) => {
-                    let failure = format!("error querying DNS SRV records for {name} ({reason})");
-                    listing.failures.push(failure);
-                }
+            match srv::search(resolver, &format!("_{service}._tcp.{domain}")).await {
+                Ok(service) => listing.add_service(scheme, service).await,
+                Err(error) => listing.failures.push(error.to_string()),
             }
         }
         listing
     }
 
-    async fn add_service(&mut self, scheme: Scheme, targets: Vec<(String, u16)>) {
-        self.schemes.push(scheme);
+    async fn add_service(&mut self, scheme: Scheme, service: Service) {
+        let Service { name, mut targets } = service;
+        self.names.push(name);
+        // DNS servers may rotate the records. Sorting keeps the placeholder names stable.
+        targets.sort();
         for (host, port) in targets {
             let url = Url { scheme, host, port };
             match address(&url.host, port).await {
@@ -124,9 +117,10 @@ impl Listing {
     }
 
     /// Adopts a newer listing, unless it lacks a whole service: a failed query must not end the
-    /// wait for that service's members (SRV-1).
+    /// wait for that service's members, or replace them with those of another domain in the search
+    /// list (SRV-1).
     fn update(&mut self, newer: Self) {
-        if self.schemes.iter().all(|scheme| newer.schemes.contains(scheme)) {
+        if self.names.iter().all(|name| newer.names.contains(name)) {
             *self = newer;
         }
     }
@@ -159,46 +153,6 @@ fn name_members(
         urls.sort_by_cached_key(Url::to_string);
     }
     members
-}
-
-/// Why there are no records.
-#[derive(Debug, thiserror::Error)]
-enum QueryError {
-    #[error("invalid name")]
-    Name,
-    #[error("no response within {} s", QUERY_TIMEOUT.as_secs())]
-    Timeout,
-    #[error("{0}")]
-    Io(#[from] io::Error),
-    #[error("{0}")]
-    Response(#[from] ParseError),
-    #[error("no such host")]
-    NoHost,
-    #[error("DNS server returned {0}")]
-    Refused(Rcode),
-    #[error("no such records")]
-    NoRecords,
-}
-
-/// Hosts and ports of a service, sorted.
-async fn targets(resolver: &StubResolver, record: &str) -> Result<Vec<(String, u16)>, QueryError> {
-    let name: Name<Vec<u8>> = record.parse().map_err(|_| QueryError::Name)?;
-    let response = timeout(QUERY_TIMEOUT, resolver.query((name, Rtype::SRV))).await;
-    let response = response.map_err(|_| QueryError::Timeout)??;
-    match response.header().rcode() {
-        Rcode::NOERROR => {}
-        Rcode::NXDOMAIN => return Err(QueryError::NoHost),
-        other => return Err(QueryError::Refused(other)),
-    }
-    let mut targets = Vec::new();
-    for record in response.answer()?.limit_to::<Srv<ParsedName<_>>>() {
-        let record = record?;
-        let srv = record.data();
-        targets.push((srv.target().to_string(), srv.port()));
-    }
-    // DNS servers may rotate the records. Sorting keeps the placeholder names stable.
-    targets.sort();
-    if targets.is_empty() { Err(QueryError::NoRecords) } else { Ok(targets) }
 }
 
 async fn local_addresses(config: &Config) -> Result<BTreeMap<SocketAddr, &Url>, BootError> {
@@ -351,6 +305,15 @@ mod tests {
                     .to_owned()
             )
         );
+    }
+
+    /// SRV-1
+    #[test]
+    fn a_listing_from_another_domain_of_the_search_list_does_not_end_the_wait() {
+        let listing = |name: &str| Listing { names: vec![name.to_owned()], ..Listing::default() };
+        let mut first = listing("_etcd-server._tcp.etcd.shop.svc.");
+        first.update(listing("_etcd-server._tcp.etcd.svc."));
+        assert_eq!(first.names, ["_etcd-server._tcp.etcd.shop.svc."]);
     }
 
     /// Otherwise the founders could disagree about the members (SRV-1).

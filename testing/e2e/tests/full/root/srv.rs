@@ -14,8 +14,9 @@ use quorate_testkit::{Member, http, program, run, server};
 /// Address of the DNS server. Resolvers always use port 53.
 const DNS: &str = "127.53.53.53:53";
 
-/// A cluster of one forms from an SRV record, and a client finds it by another one. The DNS server
-/// serves only these records; the hosts file contains the address of the host that they name.
+/// A cluster of one forms from an SRV record, and a client finds it by another one, both through
+/// the search list. The DNS server serves only these records; the hosts file contains the address
+/// of the host that they name.
 #[test]
 fn a_member_and_a_client_find_their_cluster_by_srv_records() -> Result<()> {
     use_own_network();
@@ -29,14 +30,14 @@ fn a_member_and_a_client_find_their_cluster_by_srv_records() -> Result<()> {
     std::thread::spawn(move || serve_dns(&socket, &records, "one.srv.test"));
     let mut mounts = Vec::new();
     for (path, text) in [
-        ("/etc/resolv.conf", format!("nameserver {ip}\n")),
+        ("/etc/resolv.conf", format!("search other.test test\nnameserver {ip}\noptions ndots:5\n")),
         ("/etc/hosts", "127.0.0.1 localhost one.srv.test\n".to_owned()),
     ] {
         let ours = member.path(path.trim_start_matches("/etc/"));
         fs::write(&ours, text)?;
         mounts.push(Mount::new(Path::new(path), &["--bind", &ours.to_string_lossy()])?);
     }
-    const SRV: [&str; 2] = ["--discovery-srv=srv.test", "--discovery-srv-name=q"];
+    const SRV: [&str; 2] = ["--discovery-srv=srv", "--discovery-srv-name=q"];
     member.start(&SRV);
     let expected_member = format!("\"peerURLs\":[\"http://one.srv.test:{peer}\"],\"name\":\"one\"");
     member.wait_until("its own entry", || {
@@ -44,6 +45,9 @@ fn a_member_and_a_client_find_their_cluster_by_srv_records() -> Result<()> {
     });
     let members = run(program("quoratectl").args(SRV).args(["member", "list"])).success();
     ensure!(members.contains("http://one.srv.test"), "{members}");
+    for domain in ["--discovery-srv=srv.test", "--discovery-srv=srv.test."] {
+        run(program("quoratectl").args([domain, SRV[1], "member", "list"])).success();
+    }
     Ok(())
 }
 
