@@ -5,8 +5,19 @@
 
 import { once } from "node:events";
 import { readFileSync } from "node:fs";
+import { isIP } from "node:net";
 import { setTimeout } from "node:timers/promises";
+import tls from "node:tls";
 import { Etcd3 } from "etcd3";
+
+// grpc-js 1.14 sends the host as the TLS server name, which Node.js 26 refuses for an IP address.
+// Without that name, Node.js still verifies the certificate for the address. etcd3's login ignores
+// grpcOptions, so no option can do this. If your hosts are DNS names, you don't need it.
+const connectTls = tls.connect;
+tls.connect = (...args) => {
+  if (isIP(args[0].servername)) args[0] = { ...args[0], servername: undefined };
+  return connectTls(...args);
+};
 
 const prefix = "/app/";
 

@@ -127,8 +127,9 @@ const CLIENTS: [&str; 4] = [
 ];
 
 /// The tests that need little more software than [`CLIENTS`], but optimised programs or more time.
-const INTEROP: [&str; 14] = [
+const INTEROP: [&str; 15] = [
     "backup::versioned",
+    "clients::the_node_program",
     "commands::",
     "console::",
     "examples::",

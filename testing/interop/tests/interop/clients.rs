@@ -10,7 +10,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use quorate_programs::needs::{CURL, ETCD3GW, needs};
 use quorate_programs::output;
 use quorate_testkit::certificates::Authority;
@@ -24,6 +24,7 @@ use crate::languages;
 /// The members' addresses in the programs.
 const HOSTS: [&str; 3] = ["10.0.0.1", "10.0.0.2", "10.0.0.3"];
 const ENDPOINTS: &str = "https://10.0.0.1:2379,https://10.0.0.2:2379,https://10.0.0.3:2379";
+const NODE_PROGRAM: &str = "watch.mjs";
 /// The key that this test writes. The programs watch `/app/`.
 const KEY: &str = "/app/count";
 /// Time for all programs to find another member and to print the changes.
@@ -31,14 +32,41 @@ const LIMIT: Duration = Duration::from_secs(60);
 
 #[test]
 fn the_programs_of_the_guide_miss_no_change_while_members_are_killed() -> Result<()> {
+    let [python, _] = needs([ETCD3GW, CURL]);
+    let scratch = scratch();
+    let mut commands = Vec::new();
+    for file in ["watch.go", "watch.rs", "watch.py", "watch-v2.sh", "watch-v3.sh"] {
+        commands.push((file, prepare(file, &python, scratch.path())?));
+    }
+    kill_members(commands, scratch.path())
+}
+
+/// Apart from the others, so that the nightly tests can run it without their compilers.
+#[test]
+fn the_node_program_misses_no_change_while_members_are_killed() -> Result<()> {
+    let scratch = scratch();
+    let command = prepare(NODE_PROGRAM, Path::new(""), scratch.path())?;
+    kill_members(vec![(NODE_PROGRAM, command)], scratch.path())
+}
+
+/// The program changes how Node.js connects, which must not weaken the verification.
+#[test]
+fn the_node_program_refuses_a_certificate_for_another_address() -> Result<()> {
     let scratch = scratch();
     let dir = scratch.path();
-    let commands = prepare(dir)?;
-    use_own_network();
-    for host in HOSTS {
-        run(Command::new("ip").args(["address", "add", host, "dev", "lo"])).success();
-    }
-    let mut cluster = Cluster::start(dir)?;
+    let mut command = prepare(NODE_PROGRAM, Path::new(""), dir)?;
+    let _cluster = Cluster::start(dir, &["10.0.0.4", "localhost"])?;
+    // grpc-js reports the cause only in its trace.
+    command.envs([("GRPC_VERBOSITY", "debug"), ("GRPC_TRACE", "subchannel")]);
+    let mut program = Process::spawn(command.current_dir(dir));
+    let log = program.wait_timeout(LIMIT).failure();
+    ensure!(log.contains("ERR_TLS_CERT_ALTNAME_INVALID"), "{log}");
+    Ok(())
+}
+
+/// Runs the programs, which have these names, while members are killed.
+fn kill_members(commands: Vec<(&'static str, Command)>, dir: &Path) -> Result<()> {
+    let mut cluster = Cluster::start(dir, &HOSTS)?;
     cluster.create_user()?;
     let programs = commands.into_iter();
     let programs = programs.map(|(name, command)| Program::start(name, command, dir));
@@ -77,15 +105,9 @@ fn compact_while_paused(
     programs.await_values(&seen)
 }
 
-/// Builds the programs. Returns them with their names.
-fn prepare(dir: &Path) -> Result<Vec<(&'static str, Command)>> {
-    let [python, _] = needs([ETCD3GW, CURL]);
-    let files = ["watch.go", "watch.rs", "watch.py", "watch.mjs", "watch-v2.sh", "watch-v3.sh"];
-    let commands = files.into_iter().map(|file| {
-        let words = languages::prepare(&format!("tls/{file}"), &python, dir)?;
-        Ok((file, languages::command(&words)))
-    });
-    commands.collect()
+/// Builds a program, and returns its command. See [`languages::prepare`].
+fn prepare(file: &str, python: &Path, dir: &Path) -> Result<Command> {
+    Ok(languages::command(&languages::prepare(&format!("tls/{file}"), python, dir)?))
 }
 
 struct Cluster<'a> {
@@ -94,11 +116,16 @@ struct Cluster<'a> {
 }
 
 impl<'a> Cluster<'a> {
-    /// Starts a member at each of the addresses, with TLS for clients.
-    fn start(dir: &'a Path) -> Result<Self> {
+    /// Moves to a network of its own, and starts a member at each of the addresses. Their
+    /// certificate for clients has these `names`.
+    fn start(dir: &'a Path, names: &[&str]) -> Result<Self> {
+        use_own_network();
+        for host in HOSTS {
+            run(Command::new("ip").args(["address", "add", host, "dev", "lo"])).success();
+        }
         let ours = Authority::new(dir, "ca")?;
         fs::copy(&ours.file, dir.join("ca.crt"))?;
-        let ours = ours.sign("server", "server", &HOSTS)?;
+        let ours = ours.sign("server", "server", names)?;
         let mut members = Member::named(&server(), HOSTS);
         for member in &mut members {
             let clients = format!("https://{}:2379", member.name);
