@@ -127,13 +127,14 @@ const CLIENTS: [&str; 4] = [
 ];
 
 /// The tests that need little more software than [`CLIENTS`], but optimised programs or more time.
-const INTEROP: [&str; 15] = [
+const INTEROP: [&str; 16] = [
     "backup::versioned",
     "clients::the_node_program",
     "commands::",
     "console::",
     "examples::",
     "fixtures::",
+    "http2::",
     "migrate::",
     "recipes::python",
     "recipes::shell",

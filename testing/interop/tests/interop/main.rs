@@ -14,6 +14,7 @@ mod etcd_client;
 mod etcdctl;
 mod examples;
 mod fixtures;
+mod http2;
 mod languages;
 mod migrate;
 mod monitoring;
