@@ -80,9 +80,11 @@ pub(crate) fn named(kind: &str, name: Option<String>, command: &str) -> Result<S
 /// Parses `--consistency`.
 pub(crate) fn is_serializable(consistency: &str) -> Result<bool, Failure> {
     match consistency {
-        "l" => Ok(false),
-        "s" => Ok(true),
-        other => Err(Failure::feature(format!("unknown consistency flag {other:?}"))),
+        "l" | "L" => Ok(false),
+        "s" | "S" => Ok(true),
+        other => {
+            Err(Failure::feature(format!("unknown consistency flag {other:?}: expected l or s")))
+        }
     }
 }
 

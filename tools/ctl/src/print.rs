@@ -28,7 +28,8 @@ pub(crate) enum Format {
 
 impl Format {
     pub(crate) fn parse(name: &str) -> Result<Self, Failure> {
-        Self::from_str(name, false).map_err(|_| Failure::feature("unsupported output format"))
+        let text = "unsupported output format: expected simple, json, fields, table or protobuf";
+        Self::from_str(name, true).map_err(|_| Failure::feature(text))
     }
 }
 

@@ -7,6 +7,7 @@ use clap_complete::Shell;
 #[derive(clap::Args)]
 pub struct Completion {
     /// Shell to generate the script for.
+    #[arg(ignore_case = true)]
     shell: Shell,
 }
 

@@ -136,7 +136,8 @@ impl Options {
             "l" | "large" => 2,
             "xl" | "xlarge" => 3,
             _ => {
-                return Err(Failure::feature(format!("unknown load option {}", self.load)));
+                let text = format!("unknown load option {}: expected s, m, l or xl", self.load);
+                return Err(Failure::feature(text));
             }
         };
         Ok(([50, 200, 500, 1000][index], sizes[index]))

@@ -47,7 +47,7 @@ pub(crate) struct Doctor {
     /// Each reported problem starts with the name of its check. The other checks still report
     /// its consequences, such as a voter that does not work.
     #[arg(long, value_name = "CHECK", value_delimiter = ',', value_parser = check_names())]
-    #[arg(hide_possible_values = true)]
+    #[arg(hide_possible_values = true, ignore_case = true)]
     skip: Vec<String>,
 }
 
@@ -70,7 +70,8 @@ impl Doctor {
         let mut examination = examine(client).await?;
         examination.findings.extend(client_certificates(client));
         let mut skipped = Check::ALL.to_vec();
-        skipped.retain(|check| self.skip.iter().any(|name| name == check.name()));
+        skipped
+            .retain(|check| self.skip.iter().any(|name| name.eq_ignore_ascii_case(check.name())));
         skip_checks(&examination.cluster, &mut examination.findings, &skipped);
         examination.print(*print)?;
         if examination.findings.is_empty() { Ok(()) } else { Err(Failure::exit(1)) }

@@ -22,7 +22,7 @@ pub(crate) struct Du {
     /// Only keys with this prefix.
     prefix: Option<OsString>,
     /// Group by.
-    #[arg(long)]
+    #[arg(long, ignore_case = true)]
     by: Option<By>,
     /// Grouping depth below the prefix, in segments.
     #[arg(long, default_value_t = 1)]

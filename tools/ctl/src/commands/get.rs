@@ -148,12 +148,14 @@ impl Get {
             ));
         }
         let serializable = is_serializable(&self.consistency)?;
-        let unknown = |option, value| Failure::feature(format!("bad sort {option} {value}"));
+        let unknown = |option, value, choices| {
+            Failure::feature(format!("bad sort {option} {value}: expected {choices}"))
+        };
         let sort_order = match &self.order.to_uppercase()[..] {
             "" => SortOrder::None,
             "ASCEND" => SortOrder::Ascend,
             "DESCEND" => SortOrder::Descend,
-            _ => return Err(unknown("order", &self.order)),
+            _ => return Err(unknown("order", &self.order, "ASCEND or DESCEND")),
         };
         let sort_target = match &self.sort_by.to_uppercase()[..] {
             "" | "KEY" => SortTarget::Key,
@@ -161,7 +163,13 @@ impl Get {
             "MODIFY" => SortTarget::Mod,
             "VALUE" => SortTarget::Value,
             "VERSION" => SortTarget::Version,
-            _ => return Err(unknown("target", &self.sort_by)),
+            _ => {
+                return Err(unknown(
+                    "target",
+                    &self.sort_by,
+                    "CREATE, KEY, MODIFY, VALUE or VERSION",
+                ));
+            }
         };
         let (min_create_revision, max_create_revision) =
             bounds("Create", self.min_create_rev, self.max_create_rev)?;

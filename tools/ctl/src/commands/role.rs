@@ -109,7 +109,9 @@ fn permission(kind: &str, keys: &Keys) -> Result<Permission, Failure> {
         "write" => Type::Write,
         "readwrite" => Type::Readwrite,
         _ => {
-            return Err(Failure::arguments(format!("invalid permission type: {kind}")));
+            let text =
+                format!("invalid permission type: {kind}: expected read, write or readwrite");
+            return Err(Failure::arguments(text));
         }
     };
     let (key, range_end) = range(keys)?;
