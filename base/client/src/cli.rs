@@ -1,5 +1,5 @@
 //! What command line programs share on top of the client library: the flags for connecting, the
-//! time syntax, password prompts, shell completion, notes, progress, and exit codes.
+//! time syntax, YAML, password prompts, shell completion, notes, progress, and exit codes.
 //!
 //! Prints no results, and sends no requests.
 
@@ -14,6 +14,7 @@ pub mod setting;
 pub mod suggestions;
 pub mod terminal;
 pub mod time;
+pub mod yaml;
 
 use tokio::runtime::{Builder, Runtime};
 

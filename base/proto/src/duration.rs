@@ -4,12 +4,15 @@
 
 use std::time::Duration;
 
-/// Why a text is not a duration. The texts are Go's.
+/// Why a text is not a duration. The texts begin with Go's.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum DurationError {
     /// The syntax is invalid, or the duration is longer than 292 years.
-    #[error("time: invalid duration {0:?}")]
+    #[error("time: invalid duration {0:?}: the units are ms, s, m, h and d, as in 1h30m")]
     Invalid(String),
+    /// The text is a number other than 0.
+    #[error("time: missing unit in duration {0:?}: write {0}s, {0}m, {0}h or {0}d")]
+    MissingUnit(String),
     /// The duration is negative where it must not be.
     #[error("time: negative duration {0:?}")]
     Negative(String),
@@ -28,10 +31,15 @@ pub fn parse(text: &str) -> Result<Duration, DurationError> {
 /// Reads a duration in nanoseconds, which can be negative.
 ///
 /// # Errors
-/// [`DurationError::Invalid`].
+/// [`DurationError::Invalid`], [`DurationError::MissingUnit`].
 pub fn parse_ns(text: &str) -> Result<i64, DurationError> {
     let magnitude = text.trim_prefix(['-', '+']);
-    let ns = unsigned_ns(magnitude).ok_or_else(|| DurationError::Invalid(text.to_owned()))?;
+    let Some(ns) = unsigned_ns(magnitude) else {
+        if magnitude.parse::<f64>().is_ok() && unsigned_ns(&format!("{magnitude}ns")).is_some() {
+            return Err(DurationError::MissingUnit(text.to_owned()));
+        }
+        return Err(DurationError::Invalid(text.to_owned()));
+    };
     Ok(if text.starts_with('-') { -ns } else { ns })
 }
 
@@ -92,22 +100,20 @@ mod tests {
         ] {
             assert_eq!(parse_ns(text), Ok(ns), "{text}");
         }
-        for text in [
-            "",
-            "5",
-            "s",
-            ".s",
-            "1.2.3s",
-            "1w",
-            "h1",
-            "-",
-            "1 s",
-            "9999999999h",
-            "2562047h2562047h",
-        ] {
-            let error = parse_ns(text).expect_err(text).to_string();
-            assert_eq!(error, format!("time: invalid duration {text:?}"));
+        for text in
+            ["", "s", ".s", "1.2.3s", "1w", "h1", "-", "1 s", "9999999999h", "2562047h2562047h"]
+        {
+            assert_eq!(parse_ns(text), Err(DurationError::Invalid(text.to_owned())));
         }
         assert!(parse("-1s").is_err());
+    }
+
+    #[test]
+    fn a_bare_number_lacks_a_unit() {
+        assert_eq!(
+            parse("30").unwrap_err().to_string(),
+            "time: missing unit in duration \"30\": write 30s, 30m, 30h or 30d"
+        );
+        assert_eq!(parse("1.5"), Err(DurationError::MissingUnit("1.5".to_owned())));
     }
 }

@@ -8,12 +8,15 @@
 //! commands such as `quorate util`. It supports neither Go's syntax (`-name x`, `--debug` without a
 //! value) nor YAML, and the code to translate them would be longer than the table.
 //!
+//! The commands that work on a server's files get its settings from [`read_values`].
+//!
 //! CONFIG-1: every setting has an effect, causes a warning, or is refused.
 //! CONFIG-2: with a config file, flags and variables are ignored with a warning.
 
 mod backup;
 mod cluster;
 mod demo;
+mod environment_file;
 mod error;
 mod flags;
 mod record;
@@ -30,24 +33,27 @@ mod usage;
 mod values;
 mod yaml;
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use settings::Settings;
 
+pub(crate) use backup::check_backup_location;
 pub use backup::{RestoreSource, parse_recovery_target};
 pub use cluster::{
     ClusterState, InitialCluster, Join, KeyRegistry, PeerUrls, parse_peer_urls, peer_urls_text,
 };
 pub use demo::parse_demo;
+pub use environment_file::EnvironmentFile;
 pub use error::SettingError;
 pub use flags::{Flag, Kind};
 pub use quorate_api::{AllowList, Console, version};
 pub use quorate_member::AutoCompaction;
 pub use quorate_member::join::MAX_CLUSTER_SIZE;
 pub use quorate_node::config::{JwtKeys, LoginConfig, TokenKind};
-pub use record::{Record, host_name, parse_variables};
+pub use record::{Record, host_name};
 pub use settings::Query;
 pub use table::{GROUPS, INERT, flags};
 pub use test_server::parse_test_server;
@@ -74,12 +80,40 @@ pub enum ParsedFlags<T> {
 pub fn parse(
     args: Vec<String>,
     env: impl IntoIterator<Item = (OsString, OsString)>,
-    read_file: impl FnOnce(&Path) -> io::Result<String>,
+    read_file: impl FnOnce(&Path) -> io::Result<Vec<u8>>,
 ) -> Result<ParsedFlags<(Config, Vec<String>)>, UsageError> {
     let mut settings = Settings::default();
     if let Some(query) = settings.read_command_line(args)? {
         return Ok(ParsedFlags::Query(query));
     }
+    let mut settings = read_environment(settings, env, read_file)?;
+    let config = rules::config(&mut settings).map_err(UsageError::config)?;
+    Ok(ParsedFlags::Run((config, settings.warnings)))
+}
+
+/// Returns the values that a server in this environment has for some flags, if they are set.
+/// Unlike [`parse`], it does not check other variables, or whether the settings are complete.
+///
+/// # Errors
+/// If one of these variables or the config file is invalid.
+pub fn read_values(
+    flags: &[&str],
+    variables: &Variables,
+    read_file: impl FnOnce(&Path) -> io::Result<Vec<u8>>,
+) -> Result<BTreeMap<&'static str, String>, UsageError> {
+    let names = flags.iter().map(|flag| flags::variable(flag)).chain([FILE_VARIABLE.to_owned()]);
+    let env = names.filter_map(|name| Some((name.as_str().into(), variables.get(&name)?.into())));
+    let mut values = read_environment(Settings::default(), env, read_file)?.values;
+    values.retain(|flag, value| flags.contains(flag) && !value.is_empty());
+    Ok(values)
+}
+
+/// Adds the variables to the settings of the command line, or replaces these by the config file.
+fn read_environment(
+    mut settings: Settings,
+    env: impl IntoIterator<Item = (OsString, OsString)>,
+    read_file: impl FnOnce(&Path) -> io::Result<Vec<u8>>,
+) -> Result<Settings, UsageError> {
     let env: Vec<_> = env.into_iter().collect();
     let misspelt = env.iter();
     let misspelt = misspelt.filter_map(|(name, value)| settings::misspelt_prefix(name, value));
@@ -98,8 +132,7 @@ pub fn parse(
         settings.warnings.extend(misspelt);
     }
     settings.read_defaults(&env)?;
-    let config = rules::config(&mut settings).map_err(UsageError::config)?;
-    Ok(ParsedFlags::Run((config, settings.warnings)))
+    Ok(settings)
 }
 
 const FILE_VARIABLE: &str = "ETCD_CONFIG_FILE";
@@ -109,12 +142,13 @@ fn read_config_file(
     path: &Path,
     flags: &[String],
     variables: &[(String, String)],
-    read_file: impl FnOnce(&Path) -> io::Result<String>,
+    read_file: impl FnOnce(&Path) -> io::Result<Vec<u8>>,
 ) -> Result<Settings, UsageError> {
     let refuse = |reason: String| UsageError::config(format!("{}: {reason}", path.display()));
-    let text = read_file(path).map_err(|error| refuse(error.to_string()))?;
+    let bytes = read_file(path).map_err(|error| refuse(error.to_string()))?;
     let mut settings = Settings { is_file: true, ..Settings::default() };
-    yaml::read(&text, &mut settings).map_err(|error| refuse(error.to_string()))?;
+    yaml::read(&bytes, &mut settings).map_err(|error| refuse(error.to_string()))?;
+    settings.values.insert("config-file", path.display().to_string());
 
     let flags = flags.iter().filter(|name| *name != "config-file");
     let names = variables.iter().map(|(name, _)| name.clone());

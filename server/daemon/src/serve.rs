@@ -164,6 +164,7 @@ fn check_secrets(config: &Config, root_password: Option<&RootPassword>) -> Resul
             }
             result => result?,
         }
+        crate::config::check_backup_location(&backup.location)?;
     }
     // A new member of an existing cluster gets the users from its leader.
     let may_join = config.join.is_some() || config.initial_cluster_state == ClusterState::Existing;

@@ -1,12 +1,13 @@
 //! The arguments of `quorate migrate`.
 
+use std::error::Error;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Parser;
 use clap::builder::NonEmptyStringValueParser;
-use quorate_proto::{duration, shell};
+use quorate_proto::{duration, shell, size};
 
 /// The flags of `--verify` repeat these, because clap waives `requires` for a flag in conflict.
 const NOT_WITH_VERIFY: [&str; 7] =
@@ -49,9 +50,8 @@ pub struct Migrate {
     /// Bytes per second that --verify may read.
     ///
     /// Limits the average rate of reads from etcd.
-    #[arg(long, value_name = "BYTES", default_value_t = 3_000_000)]
+    #[arg(long, value_name = "SIZE", default_value = "3MB", value_parser = rate)]
     #[arg(requires = "verify", conflicts_with_all = NOT_WITH_VERIFY)]
-    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) verify_rate: u64,
     /// Print the values that differ (may reveal secrets).
     #[arg(long, requires = "verify", conflicts_with_all = NOT_WITH_VERIFY)]
@@ -172,10 +172,21 @@ pub struct Migrate {
     pub(crate) to_key: Option<PathBuf>,
 }
 
-/// A bare number means seconds.
-fn timeout(text: &str) -> Result<Duration, &'static str> {
-    let timeout = duration::parse(text).or_else(|_| duration::parse(&format!("{text}s"))).ok();
-    timeout.filter(|timeout| timeout.as_secs() > 0).ok_or("expected at least 1s, such as 5m")
+fn timeout(text: &str) -> Result<Duration, Box<dyn Error + Send + Sync>> {
+    let timeout = duration::parse(text)?;
+    if timeout.as_secs() == 0 {
+        return Err("expected at least 1s, such as 5m".into());
+    }
+    Ok(timeout)
+}
+
+fn rate(text: &str) -> Result<u64, Box<dyn Error + Send + Sync>> {
+    let bytes = size::parse(text)?;
+    // A smaller number was meant as megabytes, and the check would never end.
+    if bytes < 1000 {
+        return Err("expected at least 1kB, such as 3MB".into());
+    }
+    Ok(bytes)
 }
 
 impl Migrate {

@@ -45,7 +45,7 @@ pub enum Invocation {
 pub fn parse(
     args: impl IntoIterator<Item = OsString>,
     env: impl IntoIterator<Item = (OsString, OsString)>,
-    read_file: impl FnOnce(&Path) -> io::Result<String>,
+    read_file: impl FnOnce(&Path) -> io::Result<Vec<u8>>,
 ) -> Result<Invocation, UsageError> {
     let mut args = args
         .into_iter()

@@ -39,7 +39,7 @@ fn main() -> ExitCode {
 }
 
 fn run_server_or_command() -> ExitCode {
-    let read = |path: &Path| std::fs::read_to_string(path);
+    let read = |path: &Path| std::fs::read(path);
     match quorate::parse(std::env::args_os().skip(1), std::env::vars_os(), read) {
         Ok(Invocation::Serve(config, warnings)) => serve(*config, &warnings),
         Ok(Invocation::Version) => util::finish(util::print(version::text())),

@@ -43,9 +43,9 @@ pub enum UtilCommand {
     /// Like `quorate rescue --apply`, but treats all missing members as lost.
     #[command(hide = true)]
     ForceNewCluster {
-        /// The server's --data-dir.
-        #[arg(long, value_name = "DIR", env = "ETCD_DATA_DIR", hide_env_values = true)]
-        data_dir: PathBuf,
+        /// The server's --data-dir (default: from ETCD_DATA_DIR or ETCD_CONFIG_FILE).
+        #[arg(long, value_name = "DIR")]
+        data_dir: Option<PathBuf>,
         /// Do not read the server's backup.
         #[arg(long)]
         ignore_backup: bool,
@@ -59,18 +59,18 @@ pub enum UtilCommand {
         /// Also let the running server create a new, empty cluster. A restart ends this permission.
         #[arg(long)]
         new_cluster: bool,
-        /// The server's --data-dir.
-        #[arg(long, value_name = "DIR", env = "ETCD_DATA_DIR", hide_env_values = true)]
-        data_dir: PathBuf,
+        /// The server's --data-dir (default: from ETCD_DATA_DIR or ETCD_CONFIG_FILE).
+        #[arg(long, value_name = "DIR")]
+        data_dir: Option<PathBuf>,
     },
     /// Reset the root password from the server's --root-password-file.
     ///
     /// Run this on the host of a running member. The cluster must have a quorum. No login is
     /// required.
     ResetRootPassword {
-        /// The server's --data-dir.
-        #[arg(long, value_name = "DIR", env = "ETCD_DATA_DIR", hide_env_values = true)]
-        data_dir: PathBuf,
+        /// The server's --data-dir (default: from ETCD_DATA_DIR or ETCD_CONFIG_FILE).
+        #[arg(long, value_name = "DIR")]
+        data_dir: Option<PathBuf>,
     },
     /// Inspect a snapshot file. To restore one, use `quorate restore`.
     #[command(subcommand)]
@@ -79,7 +79,8 @@ pub enum UtilCommand {
     ///
     /// Keys keep their revisions, history and leases. Importing a data directory replays its
     /// write-ahead log, so no acknowledged write is lost even if etcd crashed. It also imports v2
-    /// keys (--enable-v2, up to etcd 3.5).
+    /// keys (--enable-v2, up to etcd 3.5). Flags that the server has, too, default to its ETCD_*
+    /// variables or its ETCD_CONFIG_FILE.
     Import(Import),
     /// Export a data directory as an etcd snapshot.
     Export {
@@ -94,9 +95,9 @@ pub enum UtilCommand {
     /// all keys, revisions, leases and users, and the same IDs. Quorate's files are kept in
     /// member/quorate-N. If the command is interrupted, run it again.
     Revert {
-        /// The server's --data-dir.
-        #[arg(long, value_name = "DIR", env = "ETCD_DATA_DIR", hide_env_values = true)]
-        data_dir: PathBuf,
+        /// The server's --data-dir (default: from ETCD_DATA_DIR or ETCD_CONFIG_FILE).
+        #[arg(long, value_name = "DIR")]
+        data_dir: Option<PathBuf>,
     },
     /// Create member and client TLS certificates, plus each member's settings.
     ///
@@ -123,6 +124,7 @@ pub enum UtilCommand {
     /// Print a shell completion script.
     Completion {
         /// The shell to generate the script for.
+        #[arg(ignore_case = true)]
         shell: Shell,
     },
 }
@@ -136,7 +138,7 @@ pub enum SnapshotCommand {
         /// The snapshot file.
         file: PathBuf,
         /// The output format.
-        #[arg(short, long, value_enum, default_value_t)]
+        #[arg(short, long, value_enum, default_value_t, ignore_case = true)]
         write_out: WriteOut,
     },
     /// Like `quorate restore --from FILE`, but keeps the revision by default, as etcd does.
@@ -266,6 +268,8 @@ pub struct Import {
 /// By default, the new cluster starts at a revision that is derived from the clock, above the
 /// source and every earlier restore, with its history compacted. Watches then fail, so that clients
 /// reload their keys.
+///
+/// Flags that the server has, too, default to its ETCD_* variables or its ETCD_CONFIG_FILE.
 #[derive(Clone, Debug, Eq, Parser, PartialEq)]
 #[command(name = "quorate restore", bin_name = "quorate restore", disable_version_flag = true)]
 #[command(mut_arg("bump_revision", |arg| arg.requires(Resettable::<Id>::Reset).help(EXACT_BUMP)))]
@@ -310,7 +314,7 @@ impl RestoreBackup {
     /// The first flag that is set and applies only to a continuous backup.
     pub(crate) fn backup_only_flag(&self) -> Option<&'static str> {
         let flags = [
-            ("--at", self.at != "latest"),
+            ("--at", !self.at.eq_ignore_ascii_case("latest")),
             ("--timeline", self.timeline.is_some()),
             ("--list", self.list),
         ];
@@ -318,33 +322,28 @@ impl RestoreBackup {
     }
 }
 
-/// The new member. Variables of the server's settings are used, so that they need not be repeated.
+/// The new member. The server's settings provide the defaults, so that they need not be repeated.
 #[derive(Args, Clone, Debug, Eq, PartialEq)]
 #[group(skip)]
 pub struct Restore {
     /// The data directory to create (default: NAME.etcd).
     ///
     /// If the directory exists, it must be empty, as after `quorate util move-aside`.
-    #[arg(long, value_name = "DIR", env = "ETCD_DATA_DIR", hide_env_values = true)]
+    #[arg(long, value_name = "DIR")]
     pub data_dir: Option<String>,
-    /// The new member's name.
-    #[arg(long, default_value = "default", env = "ETCD_NAME", hide_env_values = true)]
-    pub name: String,
+    /// The new member's name (default: default).
+    #[arg(long)]
+    pub name: Option<String>,
     /// All members of the new cluster, as NAME=PEER-URL.
     ///
     /// Create every member's data directory from the same source.
-    #[arg(long, value_name = "MEMBERS", env = "ETCD_INITIAL_CLUSTER", hide_env_values = true)]
+    #[arg(long, value_name = "MEMBERS")]
     pub initial_cluster: Option<String>,
     /// The new cluster's --initial-cluster-token.
-    #[arg(long, value_name = "TOKEN", env = "ETCD_INITIAL_CLUSTER_TOKEN", hide_env_values = true)]
+    #[arg(long, value_name = "TOKEN")]
     pub initial_cluster_token: Option<String>,
     /// The new member's peer URLs.
-    #[arg(
-        long,
-        value_name = "URLS",
-        env = "ETCD_INITIAL_ADVERTISE_PEER_URLS",
-        hide_env_values = true
-    )]
+    #[arg(long, value_name = "URLS")]
     pub initial_advertise_peer_urls: Option<String>,
     /// Increase the revision by this amount, so clients never see a revision reused.
     #[arg(long, value_name = "NUMBER", requires = "mark_compacted")]
@@ -364,16 +363,16 @@ pub struct Restore {
     #[arg(long)]
     pub continue_backup: bool,
     /// Key file for an encrypted backup.
-    #[arg(long, value_name = "FILE", env = "ETCD_BACKUP_KEY_FILE", hide_env_values = true)]
+    #[arg(long, value_name = "FILE")]
     pub backup_key_file: Option<PathBuf>,
     /// The new cluster's --backup-to. For a trial, pass an empty value.
     ///
     /// A trial also needs a new --data-dir. A restore that prints a plan refuses any other value
     /// than the server's.
-    #[arg(long, value_name = "URL", env = "ETCD_BACKUP_TO", hide_env_values = true)]
+    #[arg(long, value_name = "URL")]
     pub backup_to: Option<String>,
     /// The server's --join.
-    #[arg(long, hide = true, env = "ETCD_JOIN")]
+    #[arg(long, hide = true)]
     pub join: Option<String>,
 }
 
@@ -400,7 +399,7 @@ impl Restore {
         }
         // Use the server's rules, so that the member gets the IDs and defaults it will start with.
         let flags = [
-            ("name", Some(&self.name)),
+            ("name", self.name.as_ref()),
             ("data-dir", self.data_dir.as_ref()),
             ("initial-cluster", self.initial_cluster.as_ref()),
             ("initial-cluster-token", self.initial_cluster_token.as_ref()),

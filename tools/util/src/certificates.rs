@@ -13,6 +13,7 @@ use quorate_net::tls::{Authority, Holder, write_new};
 
 use crate::arguments::Subject;
 use crate::output::{Done, Result, named, note, print};
+use crate::settings::read_in_folders;
 
 /// The common name of all members.
 const MEMBER: &str = "quorate-member";
@@ -35,7 +36,7 @@ pub(crate) fn create(dir: &Path, subjects: &[Subject]) -> Done {
     let members = subjects.iter().filter(|subject| !subject.hosts.is_empty());
     let urls = members.map(|member| (member.name.clone(), url(&member.hosts[0], 2380)));
     // A member added later needs the members from earlier runs in its initial cluster.
-    let mut cluster = initial_cluster(dir);
+    let mut cluster = initial_cluster(dir)?;
     cluster.extend(urls);
     let cluster: Vec<_> = cluster.iter().map(|(name, url)| format!("{name}={url}")).collect();
     let cluster = cluster.join(",");
@@ -50,18 +51,14 @@ pub(crate) fn create(dir: &Path, subjects: &[Subject]) -> Done {
 }
 
 /// The names and peer URLs of the members for which there are settings in a directory.
-fn initial_cluster(dir: &Path) -> BTreeMap<String, String> {
-    let members = fs::read_dir(dir).into_iter().flatten().flatten();
-    let settings = members
-        .filter_map(|member| fs::read_to_string(member.path().join("etc/default/quorate")).ok());
+fn initial_cluster(dir: &Path) -> Result<BTreeMap<String, String>> {
     let mut cluster = BTreeMap::new();
-    for text in settings {
-        let lists = text.lines().filter_map(|line| line.strip_prefix("ETCD_INITIAL_CLUSTER="));
-        let members = lists.flat_map(|list| list.trim_matches('"').split(','));
+    for (_, settings) in read_in_folders(dir, "etc/default/quorate")? {
+        let members = settings.get("ETCD_INITIAL_CLUSTER").split(',').map(str::trim);
         let members = members.filter_map(|member| member.split_once('='));
         cluster.extend(members.map(|(name, url)| (name.to_owned(), url.to_owned())));
     }
-    cluster
+    Ok(cluster)
 }
 
 /// Reads the authority in a directory, or creates it.

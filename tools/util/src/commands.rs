@@ -27,6 +27,7 @@ use crate::export::export;
 use crate::output::{Done, named, note, print};
 use crate::owner::{Owner, act_as_owner};
 use crate::rescue::perform;
+use crate::settings::{MEMBER_FLAGS, ServerSettings};
 use crate::{certificates, secret};
 
 /// Executes a command and prints its result. `command_line` describes the whole program, for the
@@ -35,9 +36,10 @@ use crate::{certificates, secret};
 /// # Errors
 /// The text for the operator.
 pub fn execute(command: &UtilCommand, command_line: fn() -> clap::Command) -> Done {
+    let mut settings = ServerSettings::from_environment();
     match command {
         UtilCommand::Verify { data_dir } => verify(&layout::files(&act_as_owner(data_dir)?.dir)?),
-        UtilCommand::Revert { data_dir } => revert(data_dir),
+        UtilCommand::Revert { data_dir } => revert(&settings.data_dir(data_dir.as_deref())?),
         UtilCommand::Snapshot(SnapshotCommand::Status { file, write_out }) => {
             status(file, *write_out)
         }
@@ -45,22 +47,27 @@ pub fn execute(command: &UtilCommand, command_line: fn() -> clap::Command) -> Do
             file,
             restore: target,
             skip_hash_check,
-        }) => restore_snapshot(file, target, target.settings(false), *skip_hash_check),
+        }) => {
+            let mut target = target.clone();
+            settings.complete(&mut target, &MEMBER_FLAGS)?;
+            restore_snapshot(file, &target, target.settings(false), *skip_hash_check)
+        }
         UtilCommand::ForceNewCluster { data_dir, ignore_backup } => {
             let options = Options { ignores_backup: *ignore_backup, ..Options::default() };
-            perform(data_dir, Task::Rescue(Options { mode: Mode::Force, applies: true, ..options }))
+            let task = Task::Rescue(Options { mode: Mode::Force, applies: true, ..options });
+            perform_on_server(data_dir.as_deref(), task, &mut settings)
         }
         UtilCommand::MoveAside { data_dir, new_cluster } => {
-            perform(data_dir, Task::MoveAside(*new_cluster))
+            perform_on_server(data_dir.as_deref(), Task::MoveAside(*new_cluster), &mut settings)
         }
         UtilCommand::ResetRootPassword { data_dir } => {
-            let path = layout::files(&act_as_owner(data_dir)?.dir)?;
-            data_dir::check(&path)?;
-            let no_server = || format!("no server is using {}: start it first", data_dir.display());
-            let (is_done, text) = RESET_ROOT_PASSWORD.send(&path, b"")?.ok_or_else(no_server)?;
-            print(text).map(|_| is_done)
+            reset_root_password(&settings.data_dir(data_dir.as_deref())?)
         }
-        UtilCommand::Import(command) => import(command),
+        UtilCommand::Import(command) => {
+            let mut command = command.clone();
+            settings.complete(&mut command.restore, &MEMBER_FLAGS)?;
+            import(&command)
+        }
         UtilCommand::Export { data_dir, file } => export(&act_as_owner(data_dir)?, file),
         UtilCommand::Certificates { directory, subjects } => {
             certificates::create(directory, subjects)
@@ -73,6 +80,20 @@ pub fn execute(command: &UtilCommand, command_line: fn() -> clap::Command) -> Do
             print(String::from_utf8_lossy(&script))
         }
     }
+}
+
+fn perform_on_server(data_dir: Option<&Path>, task: Task, settings: &mut ServerSettings) -> Done {
+    let data_dir = settings.data_dir(data_dir)?;
+    settings.add_stored(&data_dir);
+    perform(&data_dir, task, settings)
+}
+
+fn reset_root_password(data_dir: &Path) -> Done {
+    let path = layout::files(&act_as_owner(data_dir)?.dir)?;
+    data_dir::check(&path)?;
+    let no_server = || format!("no server is using {}: start it first", data_dir.display());
+    let (is_done, text) = RESET_ROOT_PASSWORD.send(&path, b"")?.ok_or_else(no_server)?;
+    print(text).map(|_| is_done)
 }
 
 /// Checks every record of a data directory.

@@ -10,9 +10,14 @@ use quorate_daemon::config::version;
 use quorate_etcd_files::{self as etcd_files, HashCheck};
 
 use self::arguments::{Command, Etcdutl, Snapshot};
-use crate::arguments::WriteOut;
+use crate::arguments::{Restore, WriteOut};
 use crate::commands::restore_snapshot;
 use crate::output::{Done, finish, note, print};
+use crate::settings::ServerSettings;
+
+/// etcd's tool does not read the server's settings, so scripts expect the defaults even if they are
+/// set. The settings that only Quorate has still guard against a split brain.
+const SERVER_FLAGS: [&str; 3] = ["join", "backup-to", "backup-key-file"];
 
 /// Returns the definition of the command line.
 pub fn command_line() -> clap::Command {
@@ -40,7 +45,7 @@ pub fn run() -> ExitCode {
         }) => {
             warn_if_set("--wal-dir", wal_dir.is_some());
             warn_if_set("--initial-memory-map-size", initial_memory_map_size.is_some());
-            finish(restore_snapshot(&file, &target, target.settings(false), skip_hash_check))
+            finish(restore(&file, *target, skip_hash_check))
         }
     }
 }
@@ -49,6 +54,11 @@ fn status(file: &Path, write_out: WriteOut) -> Done {
     let status = etcd_files::etcdutl_status(&etcd_files::open(file, HashCheck::Skipped)?);
     let status = status.map_err(|error| format!("{}: {error}", file.display()))?;
     print(write_out.format(&status))
+}
+
+fn restore(file: &Path, mut target: Restore, skip_hash_check: bool) -> Done {
+    ServerSettings::from_environment().complete(&mut target, &SERVER_FLAGS)?;
+    restore_snapshot(file, &target, target.settings(false), skip_hash_check)
 }
 
 fn warn_if_set(flag: &str, is_set: bool) {

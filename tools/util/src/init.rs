@@ -93,7 +93,8 @@ pub fn init(command: &Init) -> Done {
         }
     }
     if has_old_hosts || !changed_hosts.is_empty() {
-        return print(advice::after_change(dir, &operator, has_old_hosts));
+        let hosts: Vec<_> = change::machines(dir)?.into_iter().map(|(host, _)| host).collect();
+        return print(advice::after_change(dir, &operator, &hosts, has_old_hosts));
     }
     print(advice::text(dir, &operator, &new_hosts, is_new_cluster))
 }

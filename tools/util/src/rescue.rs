@@ -27,9 +27,9 @@ use crate::settings::ServerSettings;
 #[derive(Clone, Debug, Eq, Parser, PartialEq)]
 #[command(name = "quorate rescue", bin_name = "quorate rescue", disable_version_flag = true)]
 pub struct Rescue {
-    /// The server's --data-dir.
-    #[arg(long, value_name = "DIR", env = "ETCD_DATA_DIR", hide_env_values = true)]
-    data_dir: PathBuf,
+    /// The server's --data-dir (default: from ETCD_DATA_DIR or ETCD_CONFIG_FILE).
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
     #[command(flatten)]
     confirmation: Confirmation,
     /// If there are several timelines, keep the one with this source.
@@ -40,8 +40,8 @@ pub struct Rescue {
     /// May be repeated. This command reads it, so the server needs no access.
     #[arg(long, value_name = "DIR|FILE|URL")]
     from: Vec<String>,
-    /// Key file for an encrypted backup in --from.
-    #[arg(long, value_name = "FILE", env = "ETCD_BACKUP_KEY_FILE", hide_env_values = true)]
+    /// Key file for an encrypted backup in --from (default: as in the ETCD_* variables).
+    #[arg(long, value_name = "FILE")]
     backup_key_file: Option<String>,
     /// Raise the revision by exactly this amount, instead of deriving it from the clock.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..1 << 53))]
@@ -62,18 +62,25 @@ pub struct Rescue {
 /// # Errors
 /// The text for the operator.
 pub fn rescue(command: &Rescue) -> Done {
-    let key_file = if command.from.is_empty() { None } else { command.backup_key_file.as_ref() };
+    let mut settings = ServerSettings::from_environment();
+    let data_dir = settings.data_dir(command.data_dir.as_deref())?;
+    let key_file = match &command.backup_key_file {
+        _ if command.from.is_empty() => None,
+        Some(file) => Some(file.clone()),
+        None => settings.get("backup-key-file")?,
+    };
+    settings.add_stored(&data_dir);
     let options = Options {
         timeline: command.timeline.clone(),
         from: command.from.iter().map(|from| absolute(from)).collect(),
-        key_file: key_file.map(|file| absolute(file)),
+        key_file: key_file.map(|file| absolute(&file)),
         keeps_leased_keys: command.with_leased_keys,
         omits_leased_keys: command.without_leased_keys,
         bump_revision: command.bump_revision,
         is_verbose: command.verbose,
         ..command.confirmation.options()
     };
-    perform(&command.data_dir, Task::Rescue(options))
+    perform(&data_dir, Task::Rescue(options), &settings)
 }
 
 /// A path or URL for a printed command, which must work from any directory.
@@ -84,8 +91,7 @@ pub(crate) fn absolute(source: &str) -> String {
     }
 }
 
-pub(crate) fn perform(data_dir: &Path, mut task: Task) -> Done {
-    let settings = ServerSettings::find(data_dir);
+pub(crate) fn perform(data_dir: &Path, mut task: Task, settings: &ServerSettings) -> Done {
     let owner = act_as_owner(data_dir)?;
     let given = match &mut task {
         Task::Rescue(options) => given::open(&owner, options).map_err(|error| error.to_string())?,

@@ -23,7 +23,7 @@ use crate::confirmation::Confirmation;
 use crate::output::{Done, note, print};
 use crate::owner::act_as_owner;
 use crate::rescue::{absolute, perform};
-use crate::settings::ServerSettings;
+use crate::settings::{MEMBER_FLAGS, ServerSettings};
 
 /// Executes `quorate restore`.
 ///
@@ -31,21 +31,26 @@ use crate::settings::ServerSettings;
 /// The text for the operator. No data directory is left then.
 pub fn restore(command: &RestoreBackup) -> Done {
     let mut command = command.clone();
-    let data_dir = command.member.data_dir.clone();
-    let backup_to = command.member.backup_to.clone();
+    let mut settings = ServerSettings::from_environment();
+    settings.complete(&mut command.member, &MEMBER_FLAGS)?;
     if is_trial(&command) {
         command.member.join = Some(String::new());
     }
-    let settings = data_dir.as_ref().map(|data_dir| ServerSettings::find(data_dir.as_ref()));
-    let settings_note = settings.and_then(|settings| settings.complete(&mut command.member));
+    let given = command.member.clone();
+    if let Some(data_dir) = &given.data_dir {
+        settings.add_stored(data_dir.as_ref());
+        settings.complete(&mut command.member, &MEMBER_FLAGS)?;
+    }
     let file = command.from.as_deref().map(snapshot_file).transpose()?.flatten();
     check_flags(&command, file)?;
-    if let Some(data_dir) = data_dir.as_deref().map(Path::new)
+    if let Some(data_dir) = given.data_dir.as_deref().map(Path::new)
         && needs_plan(&command, data_dir)
     {
-        return restore_cluster(&command, data_dir, backup_to.as_deref());
+        return restore_cluster(&command, data_dir, given.backup_to.as_deref(), &settings);
     }
-    settings_note.into_iter().for_each(note);
+    if command.member != given || settings.get("config-file")?.is_some() {
+        note(format!("{} (flags take precedence)", settings.describe()));
+    }
     if let Some(file) = file {
         return restore_snapshot(
             file,
@@ -99,9 +104,7 @@ fn check_flags(command: &RestoreBackup, file: Option<&Path>) -> Result<(), Strin
 /// Whether the operator has passed `--backup-to=''` and a new directory. That makes a separate
 /// cluster, even with the `--join` of a server's settings.
 fn is_trial(command: &RestoreBackup) -> bool {
-    // An empty variable only says that the server has no backup.
-    let is_from_variable = std::env::var_os("ETCD_BACKUP_TO").is_some_and(|url| url.is_empty());
-    if command.member.backup_to.as_deref() != Some("") || is_from_variable {
+    if command.member.backup_to.as_deref() != Some("") {
         return false;
     }
     let entries = command.member.data_dir.as_ref().and_then(|path| Path::new(path).read_dir().ok());
@@ -123,7 +126,12 @@ fn needs_plan(command: &RestoreBackup, data_dir: &Path) -> bool {
 }
 
 /// `backup_to` is the operator's flag or variable, which the server compares with its own setting.
-fn restore_cluster(command: &RestoreBackup, data_dir: &Path, backup_to: Option<&str>) -> Done {
+fn restore_cluster(
+    command: &RestoreBackup,
+    data_dir: &Path,
+    backup_to: Option<&str>,
+    settings: &ServerSettings,
+) -> Done {
     let member = &command.member;
     if command.skip_hash_check || member.bump_revision == Some(0) {
         return Err("--skip-hash-check and --bump-revision=0 only apply to a new directory. \
@@ -158,7 +166,7 @@ fn restore_cluster(command: &RestoreBackup, data_dir: &Path, backup_to: Option<&
         bump_revision: member.bump_revision,
         ..command.confirmation.options()
     };
-    perform(data_dir, Task::Rescue(options))
+    perform(data_dir, Task::Rescue(options), settings)
 }
 
 fn restore_backup(command: &RestoreBackup, url: &str) -> Done {

@@ -4,22 +4,26 @@
 //! Each variable comes from the first of these that has it: the environment, the [`Record`] in the
 //! data directory, and the package's file in `/etc/default`. If that file was edited after the
 //! server's last start, it precedes the record: the machine may be a clone with new settings.
+//! The server's own reader then reads these variables, or the config file that they name.
 //!
 //! SETTINGS-3: a rescue without any settings refuses, unless the operator says what to do about the
 //!     backup.
 
-use std::fs;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
+use std::{fs, io};
 
 use quorate_daemon::config::{
-    self, Config, ParsedFlags, Record, Variables, host_name, parse_variables,
+    self, Config, EnvironmentFile, ParsedFlags, Record, Variables, host_name,
 };
 use quorate_daemon::layout;
 use quorate_node::data_dir::SETTINGS_FILE;
 use quorate_rescue::{Options, WriteError};
 
 use crate::arguments::Restore;
+use crate::output::{Result, named, note};
 use crate::owner::Owner;
 
 /// Any of these in the environment shows that the operator has loaded the server's settings.
@@ -28,14 +32,30 @@ const MAIN_VARIABLES: [&str; 5] =
 /// The flags that a plan shows.
 const PRINTED_FLAGS: [&str; 6] =
     ["config-file", "name", "initial-advertise-peer-urls", "join", "initial-cluster", "backup-to"];
+/// The flags that a restore shares with the server.
+pub(crate) const MEMBER_FLAGS: [&str; 8] = [
+    "data-dir",
+    "name",
+    "initial-cluster",
+    "initial-cluster-token",
+    "initial-advertise-peer-urls",
+    "join",
+    "backup-to",
+    "backup-key-file",
+];
 
-/// The settings of the server of a data directory.
+/// Values by the name of their flag.
+type Values = BTreeMap<&'static str, String>;
+
+/// The settings of a server.
 #[derive(Debug, Default)]
 pub(crate) struct ServerSettings {
     variables: Variables,
     /// Where they come from; empty if none were found.
     sources: Vec<String>,
     has_foreign_record: bool,
+    /// Each config file is read once: it may be a pipe, or change while the command runs.
+    config_files: RefCell<BTreeMap<PathBuf, Vec<u8>>>,
 }
 
 /// The file from which the package's service reads its variables.
@@ -46,38 +66,48 @@ struct PackageFile {
 }
 
 impl ServerSettings {
-    /// Finds the settings for a `--data-dir`, which need not exist. From then on, this process also
-    /// uses their variables for object stores. Only root can read the package's file.
-    pub(crate) fn find(data_dir: &Path) -> Self {
-        let files = layout::files(data_dir).unwrap_or_else(|_| data_dir.to_owned());
+    /// The settings in the environment of this process.
+    pub(crate) fn from_environment() -> Self {
         let mut environment = Variables::new();
         for (name, value) in std::env::vars_os() {
             environment.insert(name.to_string_lossy().into(), value.to_string_lossy().into());
         }
-        let package = PackageFile::find(Path::new("/etc/default"), data_dir, &files);
-        let settings = Self::merge(environment, Record::read(&files), package);
-        quorate_backup_io::set_default_variables(settings.variables.clone());
+        Self::new(environment)
+    }
+
+    fn new(variables: Variables) -> Self {
+        let mut settings = Self { variables, ..Self::default() };
+        if MAIN_VARIABLES.iter().any(|name| settings.variables.contains_key(*name)) {
+            settings.sources.push("the ETCD_* variables".to_owned());
+        }
         settings
     }
 
-    fn merge(environment: Variables, record: Record, mut package: Option<PackageFile>) -> Self {
-        let mut settings = Self::default();
-        if MAIN_VARIABLES.iter().any(|name| environment.contains_key(*name)) {
-            settings.sources.push("the ETCD_* variables".to_owned());
-        }
-        settings.variables = environment;
+    /// Adds the settings that this machine has for a `--data-dir`, which need not exist. From then
+    /// on, this process also uses their variables for object stores.
+    pub(crate) fn add_stored(&mut self, data_dir: &Path) {
+        let files = layout::files(data_dir).unwrap_or_else(|_| data_dir.to_owned());
+        let record = Record::read(&files).unwrap_or_else(|error| {
+            warn_of_unread(&files.join(SETTINGS_FILE), &error);
+            Record::Missing
+        });
+        let package = self.find_package_file(Path::new("/etc/default"), data_dir, &files);
+        self.merge(record, package);
+        quorate_backup_io::set_default_variables(self.variables.clone());
+    }
+
+    fn merge(&mut self, record: Record, mut package: Option<PackageFile>) {
         if let Some(file) = package.take_if(|file| file.is_newer_than_record) {
-            settings.add(file.path.display().to_string(), file.variables);
+            self.add(file.path.display().to_string(), file.variables);
         }
         match record {
-            Record::Local(variables) => settings.add("its last start".to_owned(), variables),
-            Record::Foreign => settings.has_foreign_record = true,
+            Record::Local(variables) => self.add("its last start".to_owned(), variables),
+            Record::Foreign => self.has_foreign_record = true,
             Record::Missing => {}
         }
         if let Some(file) = package {
-            settings.add(file.path.display().to_string(), file.variables);
+            self.add(file.path.display().to_string(), file.variables);
         }
-        settings
     }
 
     /// Adds the variables that are not set yet.
@@ -88,90 +118,8 @@ impl ServerSettings {
         }
     }
 
-    fn get(&self, flag: &str) -> Option<String> {
-        let name = format!("ETCD_{}", flag.replace('-', "_").to_uppercase());
-        self.variables.get(&name).filter(|value| !value.is_empty()).cloned()
-    }
-
-    /// Says which settings were found, and where.
-    fn describe(&self) -> String {
-        if self.sources.is_empty() {
-            let reason = if self.has_foreign_record {
-                "those in its data directory were recorded on another machine or at another path"
-            } else {
-                "its data directory has no record of them"
-            };
-            return format!("The server is not running, and its settings are unknown: {reason}.");
-        }
-        let mut flags = Vec::new();
-        for flag in PRINTED_FLAGS {
-            flags.extend(self.get(flag).map(|value| format!("--{flag}={value}")));
-        }
-        let flags = if flags.is_empty() { "the defaults".to_owned() } else { flags.join(" ") };
-        format!("Using the server's settings from {}: {flags}", self.sources.join(", then "))
-    }
-
-    /// Refuses a rescue that may miss the backup (SETTINGS-3).
-    fn check(&self, options: &Options) -> Result<(), String> {
-        if !self.sources.is_empty() || options.ignores_backup || !options.from.is_empty() {
-            return Ok(());
-        }
-        Err(format!(
-            "{} Its backup may have newer writes, so nothing was changed. Set the server's ETCD_* \
-             variables, or run `quorate rescue` with --from=BACKUP. If there is no backup, add \
-             --ignore-backup",
-            self.describe()
-        ))
-    }
-
-    /// The configuration for a rescue, and a line about it for the plan.
-    pub(crate) fn for_rescue(
-        &self,
-        owner: &Owner,
-        options: &Options,
-    ) -> Result<(Config, String), WriteError> {
-        self.check(options)?;
-        let variables = self.variables.iter().map(|(name, value)| (name.into(), value.into()));
-        let parsed =
-            config::parse(Vec::new(), variables, |path| owner.as_root(|| fs::read_to_string(path)));
-        match parsed {
-            Ok(ParsedFlags::Run((config, _))) => Ok((config, self.describe())),
-            Ok(ParsedFlags::Query(_)) => unreachable!("there are no flags"),
-            Err(error) => Err(format!("{error}\n{}", self.describe()).into()),
-        }
-    }
-
-    /// Fills in the arguments of a restore that the operator has not set. If it has changed
-    /// any, returns a note.
-    pub(crate) fn complete(&self, member: &mut Restore) -> Option<String> {
-        let original = member.clone();
-        if member.name == "default"
-            && let Some(name) = self.get("name")
-        {
-            member.name = name;
-        }
-        for (argument, flag) in [
-            (&mut member.backup_to, "backup-to"),
-            (&mut member.join, "join"),
-            (&mut member.initial_cluster, "initial-cluster"),
-            (&mut member.initial_cluster_token, "initial-cluster-token"),
-            (&mut member.initial_advertise_peer_urls, "initial-advertise-peer-urls"),
-        ] {
-            if argument.is_none() {
-                *argument = self.get(flag);
-            }
-        }
-        if member.backup_key_file.is_none() {
-            member.backup_key_file = self.get("backup-key-file").map(PathBuf::from);
-        }
-        (*member != original).then(|| format!("{} (flags take precedence)", self.describe()))
-    }
-}
-
-impl PackageFile {
     /// Returns the file in `etc` whose service uses `data_dir`. `files` has the record.
-    fn find(etc: &Path, data_dir: &Path, files: &Path) -> Option<Self> {
-        let data_dir = resolve(data_dir);
+    fn find_package_file(&self, etc: &Path, data_dir: &Path, files: &Path) -> Option<PackageFile> {
         let mut paths: Vec<_> = etc.read_dir().ok()?.flatten().map(|entry| entry.path()).collect();
         paths.sort();
         for path in paths {
@@ -181,17 +129,161 @@ impl PackageFile {
             if !is_service || name.contains('.') {
                 continue;
             }
-            let Ok(text) = fs::read_to_string(&path) else { continue };
+            // Not an error: only root may read some of these files, and they may be for others.
+            let file = EnvironmentFile::read(&path);
+            let Ok(file) = file.inspect_err(|error| warn_of_unread(&path, error)) else { continue };
+            let mut variables = file.variables();
             // The service sets these two before it reads the file.
-            let defaults = format!("ETCD_NAME={}\nETCD_DATA_DIR=/var/lib/{name}\n", host_name());
-            let variables = parse_variables(&(defaults + &text));
-            if resolve(Path::new(&variables["ETCD_DATA_DIR"])) == data_dir {
+            variables.entry("ETCD_NAME".into()).or_insert_with(host_name);
+            variables.entry("ETCD_DATA_DIR".into()).or_insert(format!("/var/lib/{name}"));
+            if resolve(&self.service_directory(&path, &variables)) == resolve(data_dir) {
+                warn_of_ignored_lines(&path, &file);
                 let is_newer_than_record = modified(&path) > modified(&files.join(SETTINGS_FILE));
-                return Some(Self { path, variables, is_newer_than_record });
+                return Some(PackageFile { path, variables, is_newer_than_record });
             }
         }
         None
     }
+
+    /// The data directory of the service that gets `variables` from `path`.
+    fn service_directory(&self, path: &Path, variables: &Variables) -> PathBuf {
+        let values = self.read(&["data-dir"], variables);
+        let values = values.inspect_err(|error| warn_of_unread(path, error)).unwrap_or_default();
+        values.get("data-dir").unwrap_or(&variables["ETCD_DATA_DIR"]).into()
+    }
+
+    fn read(&self, flags: &[&str], variables: &Variables) -> Result<Values> {
+        let values = config::read_values(flags, variables, |path| self.read_config_file(path));
+        values.map_err(|error| {
+            format!("cannot read the server's settings: {}", error.to_string().trim_end()).into()
+        })
+    }
+
+    fn read_config_file(&self, path: &Path) -> io::Result<Vec<u8>> {
+        let mut files = self.config_files.borrow_mut();
+        if !files.contains_key(path) {
+            files.insert(path.to_owned(), fs::read(path)?);
+        }
+        Ok(files[path].clone())
+    }
+
+    /// The server's value of a flag, if it is set.
+    pub(crate) fn get(&self, flag: &str) -> Result<Option<String>> {
+        Ok(self.read(&[flag], &self.variables)?.remove(flag))
+    }
+
+    /// The command's `--data-dir`, or else the server's.
+    pub(crate) fn data_dir(&self, argument: Option<&Path>) -> Result<PathBuf> {
+        if let Some(path) = argument {
+            return Ok(path.to_owned());
+        }
+        let missing = "pass the server's --data-dir, or set its ETCD_DATA_DIR or ETCD_CONFIG_FILE";
+        Ok(self.get("data-dir")?.ok_or(missing)?.into())
+    }
+
+    /// Says which settings were found, and where.
+    pub(crate) fn describe(&self) -> String {
+        if self.sources.is_empty() {
+            let reason = if self.has_foreign_record {
+                "those in its data directory were recorded on another machine or at another path"
+            } else {
+                "its data directory has no record of them"
+            };
+            return format!("The server is not running, and its settings are unknown: {reason}.");
+        }
+        let sources = format!("Using the server's settings from {}", self.sources.join(", then "));
+        // The caller reports invalid settings.
+        let Ok(values) = self.read(&PRINTED_FLAGS, &self.variables) else { return sources };
+        let mut flags = Vec::new();
+        for flag in PRINTED_FLAGS {
+            flags.extend(values.get(flag).map(|value| format!("--{flag}={value}")));
+        }
+        let flags = if flags.is_empty() { "the defaults".to_owned() } else { flags.join(" ") };
+        format!("{sources}: {flags}")
+    }
+
+    /// Refuses a rescue that may miss the backup (SETTINGS-3).
+    fn check(&self, options: &Options) -> Result<()> {
+        if !self.sources.is_empty() || options.ignores_backup || !options.from.is_empty() {
+            return Ok(());
+        }
+        Err(format!(
+            "{} Its backup may have newer writes, so nothing was changed. Set the server's ETCD_* \
+             variables, or run `quorate rescue` with --from=BACKUP. If there is no backup, add \
+             --ignore-backup",
+            self.describe()
+        )
+        .into())
+    }
+
+    /// The configuration for a rescue, and a line about it for the plan.
+    pub(crate) fn for_rescue(
+        &self,
+        owner: &Owner,
+        options: &Options,
+    ) -> std::result::Result<(Config, String), WriteError> {
+        self.check(options).map_err(|error| error.to_string())?;
+        let variables = self.variables.iter().map(|(name, value)| (name.into(), value.into()));
+        let parsed = config::parse(Vec::new(), variables, |path| {
+            owner.as_root(|| self.read_config_file(path))
+        });
+        match parsed {
+            Ok(ParsedFlags::Run((config, _))) => Ok((config, self.describe())),
+            Ok(ParsedFlags::Query(_)) => unreachable!("there are no flags"),
+            Err(error) => Err(format!("{error}\n{}", self.describe()).into()),
+        }
+    }
+
+    /// Fills in those of `flags` that the operator has not passed to a restore.
+    pub(crate) fn complete(&self, member: &mut Restore, flags: &[&str]) -> Result<()> {
+        let mut values = self.read(flags, &self.variables)?;
+        for (argument, flag) in [
+            (&mut member.data_dir, "data-dir"),
+            (&mut member.name, "name"),
+            (&mut member.initial_cluster, "initial-cluster"),
+            (&mut member.initial_cluster_token, "initial-cluster-token"),
+            (&mut member.initial_advertise_peer_urls, "initial-advertise-peer-urls"),
+            (&mut member.join, "join"),
+            (&mut member.backup_to, "backup-to"),
+        ] {
+            if argument.is_none() {
+                *argument = values.remove(flag);
+            }
+        }
+        if member.backup_key_file.is_none() {
+            member.backup_key_file = values.remove("backup-key-file").map(PathBuf::from);
+        }
+        Ok(())
+    }
+}
+
+/// Reads a file of variables that `quorate init` or `quorate util certificates` has written.
+pub(crate) fn read_variables(path: &Path) -> Result<EnvironmentFile> {
+    Ok(EnvironmentFile::read(path).map_err(|error| named(path, &error))?)
+}
+
+/// Reads the file `name` in each subfolder of `dir` that has one, and returns it with that folder.
+pub(crate) fn read_in_folders(dir: &Path, name: &str) -> Result<Vec<(PathBuf, EnvironmentFile)>> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(dir).map_err(|error| named(dir, &error))? {
+        let folder = entry.map_err(|error| named(dir, &error))?.path();
+        let path = folder.join(name);
+        if path.symlink_metadata().is_ok() {
+            files.push((folder, read_variables(&path)?));
+        }
+    }
+    Ok(files)
+}
+
+pub(crate) fn warn_of_ignored_lines(path: &Path, file: &EnvironmentFile) {
+    for line in file.ignored_lines() {
+        let path = path.display();
+        note(format!("warning: line {line} of {path} is not NAME=VALUE, so systemd ignores it"));
+    }
+}
+
+fn warn_of_unread(path: &Path, error: &dyn std::fmt::Display) {
+    note(format!("warning: not using the settings in {}", named(path, error)));
 }
 
 fn resolve(path: &Path) -> PathBuf {
@@ -209,11 +301,17 @@ mod tests {
     use super::*;
     use crate::RestoreBackup;
 
+    fn parse_variables(text: &str) -> Variables {
+        EnvironmentFile::parse(text).variables()
+    }
+
     fn merge(environment: &str, is_newer_than_record: bool) -> ServerSettings {
         let record = parse_variables("ETCD_NAME=recorded\nETCD_BACKUP_TO=/recorded");
         let variables = parse_variables("# ETCD_NAME=no\nETCD_NAME='packaged'\nETCD_JOIN=a,b");
         let package = PackageFile { path: "FILE".into(), variables, is_newer_than_record };
-        ServerSettings::merge(parse_variables(environment), Record::Local(record), Some(package))
+        let mut settings = ServerSettings::new(parse_variables(environment));
+        settings.merge(Record::Local(record), Some(package));
+        settings
     }
 
     #[test]
@@ -234,8 +332,9 @@ mod tests {
     #[test]
     fn a_rescue_without_settings_needs_a_decision_about_the_backup() {
         for record in [Record::Missing, Record::Foreign] {
-            let settings = ServerSettings::merge(parse_variables("ETCD_DATA_DIR=d"), record, None);
-            let error = settings.check(&Options::default()).unwrap_err();
+            let mut settings = ServerSettings::new(parse_variables("ETCD_DATA_DIR=d"));
+            settings.merge(record, None);
+            let error = settings.check(&Options::default()).unwrap_err().to_string();
             assert!(error.contains("--ignore-backup"), "{error}");
             settings.check(&Options { ignores_backup: true, ..Options::default() }).unwrap();
             settings.check(&Options { from: vec!["b".into()], ..Options::default() }).unwrap();
@@ -247,13 +346,20 @@ mod tests {
     fn the_package_file_applies_only_to_the_directory_of_its_service() {
         let etc = tempfile::tempdir().unwrap();
         fs::write(etc.path().join("quorate"), "").unwrap();
-        fs::write(etc.path().join("quorate-b"), "ETCD_DATA_DIR=/no/b").unwrap();
+        fs::write(etc.path().join("quorate-b"), b"# caf\xe9\nETCD_DATA_DIR=/no/\\\nb").unwrap();
+        let config_file = etc.path().join("c.yaml");
+        fs::write(&config_file, "data-dir: /no/c").unwrap();
+        let variable = format!("ETCD_CONFIG_FILE={}", config_file.display());
+        fs::write(etc.path().join("quorate-c"), variable).unwrap();
         for (data_dir, expected) in [
             ("/var/lib/quorate/", Some("quorate")),
             ("/no/b", Some("quorate-b")),
             ("/var/lib/quorate-b", None),
+            ("/no/c", Some("quorate-c")),
+            ("/var/lib/quorate-c", None),
         ] {
-            let file = PackageFile::find(etc.path(), data_dir.as_ref(), data_dir.as_ref());
+            let data_dir = Path::new(data_dir);
+            let file = ServerSettings::default().find_package_file(etc.path(), data_dir, data_dir);
             assert_eq!(file.map(|file| file.path), expected.map(|name| etc.path().join(name)));
         }
     }
@@ -261,9 +367,33 @@ mod tests {
     #[test]
     fn the_flags_of_a_restore_precede_the_settings() {
         let mut member = RestoreBackup::parse_from(["restore", "--from=f", "--name=flag"]).member;
-        merge("", false).complete(&mut member);
-        assert_eq!(member.name, "flag");
+        merge("", false).complete(&mut member, &MEMBER_FLAGS).unwrap();
+        assert_eq!(member.name.as_deref(), Some("flag"));
         assert_eq!(member.join.as_deref(), Some("a,b"));
         assert_eq!(member.backup_to.as_deref(), Some("/recorded"));
+    }
+
+    #[test]
+    fn a_config_file_is_read_once_and_replaces_the_variables() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, "<<: {data-dir: /d}\nName: filed\njoin: [c, d]").unwrap();
+        let environment = format!("ETCD_NAME=set\nETCD_CONFIG_FILE={}", file.path().display());
+        let settings = merge(&environment, false);
+        assert_eq!(settings.data_dir(None).unwrap(), Path::new("/d"));
+        drop(file);
+
+        let mut member = RestoreBackup::parse_from(["restore"]).member;
+        settings.complete(&mut member, &MEMBER_FLAGS).unwrap();
+        assert_eq!(member.name.as_deref(), Some("filed"));
+        assert_eq!(member.join.as_deref(), Some("c,d"));
+        assert_eq!(member.backup_to, None);
+        assert!(merge(&environment, false).complete(&mut member, &MEMBER_FLAGS).is_err());
+    }
+
+    #[test]
+    fn a_command_checks_only_the_variables_that_it_uses() {
+        let settings = merge("ETCD_LOG_LEVEL=loud\nETCD_DATA_DIR=/d\nETCD_JOIN=a=b", false);
+        assert_eq!(settings.data_dir(None).unwrap(), Path::new("/d"));
+        assert!(settings.get("join").unwrap_err().to_string().contains("ETCD_JOIN"));
     }
 }

@@ -8,7 +8,7 @@ use crate::Settings;
 use clap::builder::{BoolishValueParser, OsStringValueParser, TypedValueParser};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command};
-use quorate_proto::duration;
+use quorate_proto::{duration, size};
 
 use crate::cli::discovery;
 use crate::cli::failure::Failure;
@@ -50,10 +50,10 @@ pub struct ConnectionFlags {
     #[arg(long, value_parser = duration::parse, default_value = "6s")]
     pub keepalive_timeout: Duration,
     /// Maximum request size (0 = the server's limit).
-    #[arg(long, default_value_t = 0, value_name = "BYTES")]
+    #[arg(long, default_value_t = 0, value_name = "SIZE", value_parser = bytes)]
     pub max_request_bytes: usize,
     /// Maximum response size (0 = unlimited).
-    #[arg(long, default_value_t = 0, value_name = "BYTES")]
+    #[arg(long, default_value_t = 0, value_name = "SIZE", value_parser = bytes)]
     pub max_recv_bytes: usize,
     /// Authenticate with this token instead of --user and --password.
     #[arg(long, default_value = "", hide_default_value = true, value_name = "TOKEN")]
@@ -82,6 +82,10 @@ pub struct ConnectionFlags {
     /// Log connection attempts to standard error.
     #[arg(long)]
     pub debug: bool,
+}
+
+fn bytes(text: &str) -> Result<usize, size::SizeError> {
+    usize::try_from(size::parse(text)?).or(Err(size::SizeError::Invalid))
 }
 
 /// Also accepts an empty path, for which [`ConnectionFlags::resolve`] has etcdctl's error.

@@ -7,22 +7,33 @@ use std::time::SystemTime;
 
 use quorate_proto::duration;
 use quorate_proto::inspect::Moment;
-use quorate_proto::time::{parse_rfc3339, unix_ms};
+use quorate_proto::time::{self, TimeError, unix_ms};
 
 /// The name of a point in time in the help.
 pub const MOMENT: &str = "DURATION|TIME|REVISION";
 
-const EXPECTED_MOMENT: &str = "expected a duration such as 5m or 2d, a timestamp such as \
-    2026-12-24T18:30:00Z, or a positive revision";
+/// Why a text is not a point in time.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
+pub enum MomentError {
+    /// It has none of the three forms.
+    #[error(
+        "expected a duration such as 5m or 2d, a timestamp such as 2026-12-24T18:30:00+01:00, or \
+         a positive revision"
+    )]
+    Invalid,
+    /// It is a timestamp without a valid zone.
+    #[error(transparent)]
+    Zone(TimeError),
+}
 
 /// Parses a revision, a duration before now, or a timestamp. Sets exactly one field of the result.
 ///
 /// # Errors
-/// What was expected, as a text for the user.
-pub fn moment(text: &str) -> Result<Moment, &'static str> {
+/// [`MomentError`].
+pub fn moment(text: &str) -> Result<Moment, MomentError> {
     let moment = optional_moment(text)?;
     if moment.revision <= 0 && moment.time == 0 {
-        return Err(EXPECTED_MOMENT);
+        return Err(MomentError::Invalid);
     }
     Ok(moment)
 }
@@ -30,14 +41,18 @@ pub fn moment(text: &str) -> Result<Moment, &'static str> {
 /// Like [`moment`], but also accepts a revision below 1, which etcdctl reads as "not set".
 ///
 /// # Errors
-/// What was expected, as a text for the user.
-pub fn optional_moment(text: &str) -> Result<Moment, &'static str> {
+/// [`MomentError`].
+pub fn optional_moment(text: &str) -> Result<Moment, MomentError> {
     if let Ok(revision) = text.parse() {
         return Ok(Moment { revision, time: 0 });
     }
-    let ago = |ago| SystemTime::now().checked_sub(ago).map_or(0, unix_ms);
-    let time = parse_rfc3339(text).or(duration::parse(text).ok().map(ago));
-    Ok(Moment { revision: 0, time: time.ok_or(EXPECTED_MOMENT)?.max(1) })
+    let time = match (duration::parse(text), time::parse(text)) {
+        (Ok(ago), _) => SystemTime::now().checked_sub(ago).map_or(0, unix_ms),
+        (_, Ok(time)) => time,
+        (_, Err(TimeError::Invalid)) => return Err(MomentError::Invalid),
+        (_, Err(error)) => return Err(MomentError::Zone(error)),
+    };
+    Ok(Moment { revision: 0, time: time.max(1) })
 }
 
 /// Parses a number of seconds, or a duration, which is rounded up to whole seconds.
@@ -64,9 +79,10 @@ mod tests {
         let parsed = moment("5m").unwrap();
         let max = five_minutes_ago();
         assert!(parsed.revision == 0 && (min..=max).contains(&parsed.time), "{parsed:?}");
-        for text in ["0", "-1", "-5m", "5x", "2026-12-24T18:30:00", "1969-01-01T00:00:00Z", ""] {
-            assert_eq!(moment(text), Err(EXPECTED_MOMENT), "{text}");
+        for text in ["0", "-1", "-5m", "5x", "1969-01-01T00:00:00Z", ""] {
+            assert_eq!(moment(text), Err(MomentError::Invalid), "{text}");
         }
+        assert_eq!(moment("2026-12-24T18:30:00"), Err(MomentError::Zone(TimeError::MissingZone)));
         assert_eq!(optional_moment("0"), Ok(Moment::default()));
     }
 

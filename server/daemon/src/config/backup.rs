@@ -1,5 +1,6 @@
 //! The settings of `--backup-to` and `--restore-from`.
 
+use std::path::{Component, Path};
 use std::time::Duration;
 
 use quorate_backup::{KeyFile, LocationUse, RecoveryTarget};
@@ -8,7 +9,7 @@ use quorate_client::cli::time::moment;
 use quorate_node::config::BackupConfig;
 use quorate_proto::duration;
 use quorate_proto::inspect::Moment;
-use quorate_proto::time::{parse_rfc3339, rfc3339};
+use quorate_proto::time::{self, rfc3339};
 use quorate_store::{TimelineId, UnixMs};
 
 use super::error::{SettingError, invalid};
@@ -35,7 +36,7 @@ pub struct RestoreSource {
 /// # Errors
 /// What was expected, as a text for the operator.
 pub fn parse_recovery_target(text: &str, is_shared: bool) -> Result<RecoveryTarget, String> {
-    if text == "latest" {
+    if text.eq_ignore_ascii_case("latest") {
         return Ok(RecoveryTarget::Latest);
     }
     match moment(text) {
@@ -59,12 +60,8 @@ pub(super) fn read(settings: &mut Settings) -> Result<Option<BackupConfig>, Sett
         settings.warn_without("backup-to", &["backup-interval", "backup-retention"]);
         return Ok(None);
     };
-    let duration = |name| match u64::try_from(duration::parse_ns(settings.text(name))?) {
-        Ok(ns) => Ok(Duration::from_nanos(ns)),
-        Err(_) => invalid(format!("--{name} must not be negative")),
-    };
-    let interval = duration("backup-interval")?;
-    let retention = duration("backup-retention")?;
+    let interval = duration::parse(settings.text("backup-interval"))?;
+    let retention = duration::parse(settings.text("backup-retention"))?;
     if interval < Duration::from_secs(1) {
         return invalid("--backup-interval must be at least 1s");
     }
@@ -76,6 +73,53 @@ pub(super) fn read(settings: &mut Settings) -> Result<Option<BackupConfig>, Sett
         interval,
         retention: (!retention.is_zero()).then_some(retention),
     }))
+}
+
+/// Refuses a `--backup-to` that is probably not what the operator meant, unless it is a directory
+/// that has a backup already. Reads that directory.
+pub(crate) fn check_backup_location(location: &Location) -> Result<(), SettingError> {
+    let url = &location.url;
+    let path = Path::new(url.trim_prefix("file://"));
+    if location.is_directory() && has_backup(path) {
+        return Ok(());
+    }
+    let first = path.components().next();
+    if location.is_directory() && !matches!(first, Some(Component::RootDir | Component::CurDir)) {
+        return invalid(format!(
+            "--backup-to={url:?} is a relative path, and has no backup. Use an absolute path or a \
+             URL such as s3://BUCKET/PATH, without quotes, ~ or variables. For a path below the \
+             working directory, begin it with ./"
+        ));
+    }
+    match stray_text(url) {
+        Some(text) if !url.ends_with('/') => invalid(format!(
+            "--backup-to={url:?} contains {text}, which would be part of the name. Remove it. If \
+             the name is right, end it with /"
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// Describes what an editor or a file of variables may have left in a value.
+fn stray_text(url: &str) -> Option<&'static str> {
+    if url.contains(char::is_control) {
+        Some("a line break or another control character")
+    } else if url.contains(" #") {
+        Some("a comment")
+    } else if url.contains('$') {
+        Some("a variable that was not expanded")
+    } else if url.ends_with([' ', '"', '\'']) {
+        Some("a final space or quote")
+    } else {
+        None
+    }
+}
+
+/// Backups of earlier builds have no folders for timelines (docs/formats/backup.md).
+fn has_backup(directory: &Path) -> bool {
+    let timelines = directory.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
+    let mut folders = timelines.chain([directory.to_owned()]);
+    folders.any(|folder| folder.join("record").is_file() || folder.join("full").is_dir())
 }
 
 /// Returns `None` without `--restore-from`.
@@ -94,10 +138,10 @@ pub(super) fn read_source(settings: &mut Settings) -> Result<Option<RestoreSourc
             "--restore-from creates a separate cluster, which needs its own --backup-to",
         );
     }
-    let at = match settings.text("restore-at") {
+    let at = match settings.text("restore-at").to_ascii_lowercase().as_str() {
         // Each founder reads the backup at a different time, so "latest" could differ between them.
         "" | "latest" => Err("a revision, or a time such as 2026-12-24T18:30:00Z".to_owned()),
-        text => parse_recovery_target(text, true),
+        _ => parse_recovery_target(settings.text("restore-at"), true),
     };
     let at =
         at.or_else(|error| invalid(format!("--restore-from requires --restore-at: {error}")))?;
@@ -105,19 +149,15 @@ pub(super) fn read_source(settings: &mut Settings) -> Result<Option<RestoreSourc
     let timeline = settings.optional::<String>("restore-timeline").map(|text| text.parse());
     let timeline =
         timeline.transpose().or_else(|error| invalid(format!("--restore-timeline: {error}")))?;
-    let keeps_leased_keys = match settings.text("restore-leased-keys") {
+    let keeps_leased_keys =
+        settings.optional::<String>("restore-leased-keys").map(|choice| choice == "keep");
+    let requested_at = match settings.text("restore-requested-at") {
         "" => None,
-        "keep" => Some(true),
-        "omit" => Some(false),
-        text => {
-            return invalid(format!("--restore-leased-keys must be keep or omit, not {text:?}"));
-        }
+        text => match time::parse(text) {
+            Ok(time) => Some(UnixMs(time)),
+            Err(error) => return invalid(format!("--restore-requested-at: {error}")),
+        },
     };
-    let text = settings.text("restore-requested-at");
-    let requested_at = parse_rfc3339(text).map(UnixMs);
-    if requested_at.is_none() && !text.is_empty() {
-        return invalid("--restore-requested-at must be a time such as 2026-12-24T18:30:00Z");
-    }
     let location = Location { url, key_file };
     Ok(Some(RestoreSource { location, at, timeline, keeps_leased_keys, requested_at }))
 }
@@ -125,6 +165,45 @@ pub(super) fn read_source(settings: &mut Settings) -> Result<Option<RestoreSourc
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn check(url: &str) -> Result<(), SettingError> {
+        check_backup_location(&Location { url: url.to_owned(), key_file: None })
+    }
+
+    #[test]
+    fn a_mistyped_backup_location_is_refused() {
+        for (url, cause) in [
+            ("backup", "relative path"),
+            ("../no/backup", "relative path"),
+            ("\"/no/backup\"", "relative path"),
+            (" /no/backup", "relative path"),
+            ("~/backup/", "relative path"),
+            ("$NAME/backup", "relative path"),
+            ("s3//bucket", "relative path"),
+            ("/no/backup\r", "a line break"),
+            ("s3://bucket/path\r", "a line break"),
+            ("/no/backup # shared", "a comment"),
+            ("s3://bucket/$NAME", "a variable"),
+            ("./backup ", "a final space"),
+        ] {
+            let error = check(url).unwrap_err().to_string();
+            assert!(error.contains(cause), "{error}");
+        }
+        for url in ["./backup", "/no/my backup", "file:///no/backup", "s3://b", "s3://b/$a #1/"] {
+            assert_eq!(check(url), Ok(()));
+        }
+    }
+
+    #[test]
+    fn a_directory_with_a_backup_keeps_its_name() {
+        let parent = tempfile::tempdir().unwrap();
+        let up = "../".repeat(std::env::current_dir().unwrap().components().count());
+        let url = format!("{up}{}/$NAME", parent.path().display());
+        std::fs::create_dir_all(format!("{url}/other")).unwrap();
+        assert!(check(&url).is_err());
+        std::fs::create_dir_all(format!("{url}/c000000000000001/full")).unwrap();
+        assert_eq!(check(&url), Ok(()));
+    }
 
     #[test]
     fn members_that_must_agree_get_a_timestamp_instead_of_a_duration() {

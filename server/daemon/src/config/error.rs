@@ -2,6 +2,7 @@
 
 use quorate_net::UrlError;
 use quorate_proto::duration::DurationError;
+use quorate_proto::size::SizeError;
 
 /// Why a setting is invalid. The text is etcd's if etcd has one.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -15,6 +16,9 @@ pub enum SettingError {
     /// An invalid duration.
     #[error(transparent)]
     Duration(#[from] DurationError),
+    /// An invalid size.
+    #[error(transparent)]
+    Size(#[from] SizeError),
 }
 
 /// Returns a [`SettingError`].

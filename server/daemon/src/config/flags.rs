@@ -4,7 +4,7 @@
 //! of the [`table`](super::table).
 
 use quorate_net::Url;
-use quorate_proto::duration;
+use quorate_proto::{duration, size};
 
 use super::error::{SettingError, invalid};
 use super::syntax::{boolean, integer};
@@ -47,13 +47,19 @@ pub enum Kind {
     Uint32,
     /// An integer.
     Int,
+    /// A number of bytes: an integer, or a size such as `8GiB`.
+    Size,
+    /// A [`Kind::Size`], or a negative integer.
+    SignedSize,
     /// A duration in Go's syntax (`1h30m`, `100ms`); in YAML also a number of nanoseconds, as in
     /// etcd.
     Duration,
+    /// A duration that etcd does not have. It needs a unit everywhere, and is not negative.
+    StrictDuration,
     /// A duration, or as in etcd a number of units with this many nanoseconds. The canonical value
     /// is that number, rounded up.
     Units(u128),
-    /// One of these words.
+    /// One of these words, in any case.
     Choice(&'static [&'static str]),
     /// A flag of etcd 0.4, whose value is ignored. It has the syntax of a boolean.
     Legacy,
@@ -89,7 +95,8 @@ impl Kind {
             Self::Urls => "URLS",
             Self::Bool | Self::Legacy => "BOOL",
             Self::Uint | Self::Uint32 | Self::Int => "NUMBER",
-            Self::Duration | Self::Units(_) => "DURATION",
+            Self::Size | Self::SignedSize => "SIZE",
+            Self::Duration | Self::StrictDuration | Self::Units(_) => "DURATION",
             Self::Choice(_) => "WORD",
         }
     }
@@ -113,13 +120,20 @@ impl Kind {
                 Err(_) => return invalid("value out of range"),
             },
             Self::Int => integer::<i64>(value)?.to_string(),
+            Self::SignedSize if value.starts_with('-') => Self::Int.canonical(value)?,
+            Self::SignedSize => Self::Int.canonical(&Self::Size.canonical(value)?)?,
+            Self::Size => integer(value).or_else(|_| size::parse(value))?.to_string(),
+            Self::StrictDuration => format!("{}ns", duration::parse(value)?.as_nanos()),
             Self::Duration => format!("{}ns", duration::parse_ns(value)?),
             Self::Units(unit_ns) => match duration::parse(value) {
                 Ok(duration) => duration.as_nanos().div_ceil(unit_ns).to_string(),
                 Err(_) => Self::Uint.canonical(value)?,
             },
-            Self::Choice(words) if words.contains(&value) => value.to_owned(),
-            Self::Choice(_) => return invalid("invalid value"),
+            Self::Choice(words) => match words.iter().find(|word| word.eq_ignore_ascii_case(value))
+            {
+                Some(word) => (*word).to_owned(),
+                None => return invalid(format!("must be one of: {}", words.join(", "))),
+            },
         })
     }
 }

@@ -16,7 +16,7 @@ use quorate_node::data_dir::SETTINGS_FILE;
 
 use super::flags::{Flag, Kind};
 use super::settings::Settings;
-use super::{Config, Variables, table};
+use super::{Config, EnvironmentFile, Variables, table};
 
 /// The recorded flags, besides those that begin with `peer-`.
 const FLAGS: [&str; 14] = [
@@ -57,7 +57,7 @@ const WRITTEN_AT: &str = "WRITTEN_AT";
 /// What a data directory says about the settings of its server.
 #[derive(Debug, Eq, PartialEq)]
 pub enum Record {
-    /// It has no readable record.
+    /// It has no record.
     Missing,
     /// The record was written on another machine, or at another path (SETTINGS-2).
     Foreign,
@@ -67,28 +67,30 @@ pub enum Record {
 
 impl Record {
     /// Reads the record in the directory of Quorate's files.
-    pub fn read(directory: &Path) -> Self {
+    ///
+    /// # Errors
+    /// If it exists, but cannot be read.
+    pub fn read(directory: &Path) -> io::Result<Self> {
         let path = directory.join(SETTINGS_FILE);
-        let is_file = path.symlink_metadata().is_ok_and(|file| file.is_file());
-        if !is_file {
-            return Self::Missing;
+        match path.symlink_metadata() {
+            Ok(file) if file.is_file() => {}
+            Ok(_) => return Err(io::Error::other("it is not a regular file")),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self::Missing),
+            Err(error) => return Err(error),
         }
-        let Ok(text) = fs::read_to_string(path) else {
-            return Self::Missing;
-        };
-        let mut variables = parse_variables(&text);
+        let mut variables = EnvironmentFile::read(&path)?.variables();
         if variables.get(WRITTEN_AT) != Some(&place(directory)) {
-            return Self::Foreign;
+            return Ok(Self::Foreign);
         }
         // Root may run the command, and the server's user can write the file.
         variables.retain(|name, _| STORE_VARIABLES.contains(&&name[..]) || flag(name).is_some());
-        Self::Local(variables)
+        Ok(Self::Local(variables))
     }
 
     /// The `--backup-to` with which a server has last started on these files, on any machine.
     pub(crate) fn backup_location(directory: &Path) -> Option<Location> {
-        let text = fs::read_to_string(directory.join(SETTINGS_FILE)).ok()?;
-        let url = parse_variables(&text).remove("ETCD_BACKUP_TO")?;
+        let file = EnvironmentFile::read(&directory.join(SETTINGS_FILE)).ok()?;
+        let url = file.variables().remove("ETCD_BACKUP_TO")?;
         Some(Location { url, key_file: None })
     }
 
@@ -108,19 +110,6 @@ impl Record {
         let _ = fs::remove_file(&path);
         tracing::warn!(%error, "cannot record the settings for `quorate rescue`");
     }
-}
-
-/// Parses lines of the form `NAME=VALUE`, as in systemd's `EnvironmentFile`. The last value wins.
-pub fn parse_variables(text: &str) -> Variables {
-    let mut variables = Variables::new();
-    for line in text.lines().map(str::trim) {
-        if let Some((name, value)) = line.split_once('=')
-            && !name.starts_with(['#', ';'])
-        {
-            variables.insert(name.trim().to_owned(), unquote(value.trim()).to_owned());
-        }
-    }
-    variables
 }
 
 /// The name of this machine.
@@ -150,19 +139,21 @@ fn flag(variable: &str) -> Option<&'static Flag> {
 }
 
 fn text(config: &Config) -> String {
-    let mut text = "# Written by the server at each start. Editing it has no effect.\n".to_owned();
+    let heading = "# Written by the server at each start. Editing it has no effect.\n";
+    let mut file = EnvironmentFile::parse(heading);
     for (name, value) in &config.recorded_variables {
-        text += &format!("{name}={}\n", absolute(name, value));
+        file.set(name, &absolute(name, value));
     }
     for name in STORE_VARIABLES {
         // A URL may have a password or a signature (SETTINGS-1).
         if let Ok(value) = std::env::var(name)
             && !value.contains(['@', '?'])
         {
-            text += &format!("{name}={value}\n");
+            file.set(name, &value);
         }
     }
-    text + &format!("{WRITTEN_AT}={}\n", place(&config.member.data_dir))
+    file.set(WRITTEN_AT, &place(&config.member.data_dir));
+    file.text().to_owned()
 }
 
 /// Makes a path absolute, because a command runs in another working directory.
@@ -196,15 +187,6 @@ fn replace(path: &Path, text: &str, is_synced: bool) -> io::Result<()> {
     fs::rename(temporary, path)
 }
 
-fn unquote(value: &str) -> &str {
-    for quote in ['"', '\''] {
-        if let Some(inner) = value.strip_circumfix(quote, quote) {
-            return inner;
-        }
-    }
-    value
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -226,7 +208,9 @@ mod tests {
     fn the_record_has_absolute_paths_and_no_secrets() {
         let directory = tempfile::tempdir().unwrap();
         save_in(directory.path());
-        let Record::Local(variables) = Record::read(directory.path()) else { panic!("no record") };
+        let Ok(Record::Local(variables)) = Record::read(directory.path()) else {
+            panic!("no record")
+        };
         let current = std::env::current_dir().unwrap();
         assert_eq!(variables["ETCD_NAME"], "m1");
         assert_eq!(Path::new(&variables["ETCD_BACKUP_TO"]), current.join("backup"));
@@ -242,8 +226,8 @@ mod tests {
         let original = tempfile::tempdir().unwrap();
         let copy = tempfile::tempdir().unwrap();
         save_in(original.path());
-        assert_eq!(Record::read(copy.path()), Record::Missing);
+        assert_eq!(Record::read(copy.path()).unwrap(), Record::Missing);
         fs::copy(original.path().join(SETTINGS_FILE), copy.path().join(SETTINGS_FILE)).unwrap();
-        assert_eq!(Record::read(copy.path()), Record::Foreign);
+        assert_eq!(Record::read(copy.path()).unwrap(), Record::Foreign);
     }
 }

@@ -28,6 +28,10 @@ cert-file: /etc/quorate/server.crt
 key-file: /etc/quorate/server.key
 ```
 
+As in etcd, anchors and merge keys (`<<`) work, and the last value of a repeated key wins. An
+unknown key is an error in a TLS section, and a warning elsewhere. `quorate restore`, `rescue` and
+`util` read the same variables, and the file in `ETCD_CONFIG_FILE`.
+
 | type | value |
 |---|---|
 | text | A string; see the description for its syntax |
@@ -36,7 +40,11 @@ key-file: /etc/quorate/server.key
 | urls | A list of URLs |
 | bool | `true` or `false`. `--debug` means `--debug=true` |
 | number | An integer |
-| duration | Numbers with the units `h`, `m`, `s`, `ms`, `us` or `ns`, such as `1h30m` |
+| size | Bytes, or a number with a unit. `kB`, `MB`, `GB` and `TB` are powers of 1000; `KiB`, `MiB`, `GiB` and `TiB` are powers of 1024. `8Gi` means `8GiB` |
+| duration | Numbers with the units `d`, `h`, `m`, `s`, `ms`, `us` or `ns`, such as `1h30m`. Only `0` needs no unit. In a config file, etcd's own settings read a bare number as nanoseconds, unless their description names a unit |
+
+A time needs its zone: `2026-12-24T18:30:00+01:00`, `2026-12-24 18:30 +01`, or
+`2026-12-24 17:30 UTC`. The commands read sizes, durations and times in the same way.
 ";
 
 const INERT_HEADING: &str = "
@@ -133,7 +141,7 @@ fn the_reference_matches_the_flag_table() {
 fn the_example_config_file_is_valid() {
     let (_, example) = INTRODUCTION.split_once("```yaml\n").expect("an example");
     let (example, _) = example.split_once("```").expect("its end");
-    let read = |_: &std::path::Path| Ok(example.to_owned());
+    let read = |_: &std::path::Path| Ok(example.into());
     let parsed = super::parse(vec!["--config-file=q".into()], [], read);
     let Ok(super::ParsedFlags::Run((_, warnings))) = parsed else {
         panic!("{parsed:?}");

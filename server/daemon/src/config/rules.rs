@@ -43,6 +43,7 @@ pub(super) fn config(settings: &mut Settings) -> Result<Config, SettingError> {
     }
     let recorded_variables = super::record::variables(settings);
     let (heartbeat_interval, election_timeout) = timing(settings)?;
+    check_sizes(settings)?;
     let join_urls = parse_addresses(settings.text("join"))?;
     // This changes the defaults of the URL flags, so it must run before they are read.
     let join = join(settings, &join_urls)?;
@@ -349,7 +350,7 @@ fn auto_compaction(settings: &mut Settings) -> Result<AutoCompaction, SettingErr
     let bad = |reason: String| {
         SettingError::Invalid(format!("error parsing CompactionRetention: {reason}"))
     };
-    let mode = settings.text("auto-compaction-mode").to_owned();
+    let mode = settings.text("auto-compaction-mode").to_ascii_lowercase();
     let text = settings.text("auto-compaction-retention").to_owned();
     let text = text.as_str();
     let compacts_early = settings.is_set("quota-compaction") && settings.get("quota-compaction");
@@ -394,8 +395,34 @@ fn auto_compaction(settings: &mut Settings) -> Result<AutoCompaction, SettingErr
                 retention => AutoCompaction::Revision { retention },
             })
         }
-        (mode, _) => invalid(format!("unknown auto-compaction-mode {mode:?}")),
+        (mode, _) => invalid(format!(
+            "unknown auto-compaction-mode {mode:?} (must be one of: periodic, revision)"
+        )),
     }
+}
+
+/// Catches a number that was meant as megabytes or gigabytes. etcd starts with any value of its
+/// flags, so these only cause a warning.
+fn check_sizes(settings: &mut Settings) -> Result<(), SettingError> {
+    for (flag, min_bytes, is_from_etcd) in [
+        ("memory-limit-bytes", 1 << 20, false),
+        ("history-memory-bytes", 1 << 20, false),
+        ("quota-backend-bytes", 1 << 20, true),
+        ("max-request-bytes", 1 << 10, true),
+    ] {
+        let bytes: i128 = settings.get(flag);
+        if !(1..min_bytes).contains(&bytes) {
+            continue;
+        }
+        let problem = format!(
+            "--{flag} is only {bytes} bytes, less than {min_bytes}: use a unit such as MiB or GiB"
+        );
+        if !is_from_etcd {
+            return invalid(problem);
+        }
+        settings.warn_once(problem);
+    }
+    Ok(())
 }
 
 fn max_request_bytes(settings: &mut Settings) -> u64 {

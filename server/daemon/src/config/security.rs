@@ -141,11 +141,10 @@ fn check_suites(config: &mut Config, settings: &mut Settings) -> Result<(), Sett
     }
     for name in std::mem::take(&mut choice.cipher_suites) {
         // For two suites, Go also has a name without the suffix `_SHA256`.
-        let iana = if name.ends_with("CHACHA20_POLY1305") {
-            format!("{name}_SHA256")
-        } else {
-            name.clone()
-        };
+        let mut iana = name.to_ascii_uppercase();
+        if iana.ends_with("CHACHA20_POLY1305") {
+            iana += "_SHA256";
+        }
         if SUITES.contains(&iana.as_str()) {
             choice.cipher_suites.push(iana);
         } else if WEAK_SUITES.contains(&iana.as_str()) {
@@ -154,7 +153,10 @@ fn check_suites(config: &mut Config, settings: &mut Settings) -> Result<(), Sett
                  authenticated encryption"
             ));
         } else if !SUITES_13.contains(&iana.as_str()) {
-            return invalid(format!("unexpected TLS cipher suite {name:?}"));
+            return invalid(format!(
+                "unexpected TLS cipher suite {name:?} (must be one of: {})",
+                SUITES.join(", ")
+            ));
         }
     }
     if choice.cipher_suites.is_empty() {

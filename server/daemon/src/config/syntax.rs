@@ -20,10 +20,10 @@ const DEFAULT_JWT_TTL: Duration = Duration::from_secs(300);
 const PARSE_ERROR: &str = "parse error";
 
 pub(super) fn boolean(value: &str) -> Result<bool, SettingError> {
-    match value {
-        "1" | "t" | "T" | "TRUE" | "true" | "True" => Ok(true),
-        "0" | "f" | "F" | "FALSE" | "false" | "False" => Ok(false),
-        _ => invalid(PARSE_ERROR),
+    match value.to_ascii_lowercase().as_str() {
+        "1" | "t" | "true" => Ok(true),
+        "0" | "f" | "false" => Ok(false),
+        _ => invalid(format!("{PARSE_ERROR}: must be true or false")),
     }
 }
 
@@ -81,9 +81,9 @@ pub(super) fn discovery_url(text: &str) -> Result<(), SettingError> {
 /// Reads `--auth-token`.
 pub(super) fn tokens(text: &str) -> Result<TokenKind, SettingError> {
     let mut parts = text.split(',');
-    let kind = parts.next().unwrap_or_default();
+    let kind = parts.next().unwrap_or_default().to_ascii_lowercase();
     if kind != "jwt" {
-        return match (kind, parts.next()) {
+        return match (kind.as_str(), parts.next()) {
             ("", None) => Ok(TokenKind::None),
             ("simple", None) => Ok(TokenKind::Simple),
             _ => invalid("invalid auth options: must be simple, or jwt with its options"),
@@ -100,7 +100,12 @@ pub(super) fn tokens(text: &str) -> Result<TokenKind, SettingError> {
             "pub-key" => public = Some(PathBuf::from(value)),
             "priv-key" => private = Some(PathBuf::from(value)),
             "ttl" => ttl = duration::parse(value)?,
-            _ => return invalid(format!("invalid auth options: jwt has no option {name:?}")),
+            _ => {
+                return invalid(format!(
+                    "invalid auth options: jwt has no option {name:?}; expected sign-method, \
+                     pub-key, priv-key or ttl"
+                ));
+            }
         }
     }
     let Some(method) = method else {
@@ -118,7 +123,7 @@ pub(super) fn tokens(text: &str) -> Result<TokenKind, SettingError> {
 }
 
 fn sign_method(name: &str) -> Result<Algorithm, SettingError> {
-    name.parse().or_else(|_| {
+    name.to_ascii_uppercase().replace("EDDSA", "EdDSA").parse().or_else(|_| {
         invalid(format!(
             "invalid auth options: unknown sign-method {name:?}; expected HS, RS and PS with 256, \
              384 or 512, ES256, ES384 and EdDSA"
@@ -128,7 +133,7 @@ fn sign_method(name: &str) -> Result<Algorithm, SettingError> {
 
 /// Reads a TLS version. `None` for an empty text.
 pub(super) fn tls_version(word: &str) -> Result<Option<TlsVersion>, SettingError> {
-    match word {
+    match word.to_ascii_uppercase().as_str() {
         "" => Ok(None),
         "TLS1.2" => Ok(Some(TlsVersion::Tls12)),
         "TLS1.3" => Ok(Some(TlsVersion::Tls13)),
@@ -143,13 +148,13 @@ pub(super) fn log_level(word: &str) -> Result<Level, SettingError> {
         "info" | "" => Ok(Level::INFO),
         "warn" => Ok(Level::WARN),
         "error" | "dpanic" | "panic" | "fatal" => Ok(Level::ERROR),
-        _ => invalid(format!("unknown level {word:?}")),
+        _ => invalid(format!("unknown level {word:?} (must be one of: debug, info, warn, error)")),
     }
 }
 
 /// Reads `--client-threads`.
 pub(super) fn client_threads(text: &str) -> Result<usize, SettingError> {
-    if text == "auto" {
+    if text.eq_ignore_ascii_case("auto") {
         let cores = available_parallelism().map_or(1, usize::from);
         // On two cores, a put would take a third more CPU time: docs/decisions/003-runtime.md.
         return Ok(if cores <= 2 { 0 } else { cores - 1 });

@@ -6,7 +6,10 @@
 use super::cluster::{parse_addresses, parse_peer_urls};
 use super::flags::{Flag, Kind};
 use super::syntax::{client_threads, discovery_url, log_level, tls_version, tokens};
-use Kind::{Bool, Choice, Duration, File, Format, Int, Legacy, List, Text, Uint, Uint32, Urls};
+use Kind::{
+    Bool, Choice, Duration, File, Format, Int, Legacy, List, SignedSize, Size, StrictDuration,
+    Text, Uint, Uint32, Urls,
+};
 
 const MILLISECONDS: Kind = Kind::Units(1_000_000);
 const SECONDS: Kind = Kind::Units(1_000_000_000);
@@ -118,13 +121,13 @@ pub const GROUPS: [(&str, &[Flag]); 12] = [
         flag("restore-timeline", Text, "",
             "Timeline to restore when using --restore-from, by the name that the restore command \
              lists. Defaults to the latest."),
-        flag("restore-leased-keys", Text, "",
+        flag("restore-leased-keys", Choice(&["keep", "omit"]), "",
             "Whether --restore-from keeps the keys with a lease or TTL, whose holders may have \
              changed: keep or omit. Required if there are any."),
         flag("restore-requested-at", Text, "",
             "The time at which you set --restore-from, from which the first revision is derived. \
              Required if there are several founders, and valid for a day."),
-        flag("shutdown-wait", Duration, "20s",
+        flag("shutdown-wait", StrictDuration, "20s",
             "How long to delay shutdown while this member is needed for quorum. A second signal \
              skips the wait."),
     ]),
@@ -132,12 +135,13 @@ pub const GROUPS: [(&str, &[Flag]); 12] = [
         flag("backup-to", Text, "",
             "Back up continuously to a directory shared by all members, or to s3://BUCKET/PATH, \
              gs://BUCKET/PATH or az://CONTAINER/PATH. Credentials are read from the provider's \
-             environment variables, such as AWS_ACCESS_KEY_ID."),
+             environment variables, such as AWS_ACCESS_KEY_ID. A relative path needs a leading \
+             ./, as in ./backup."),
         flag("backup-key-file", File, "",
             "Encrypt backups with the key in this file (at least 32 random bytes)."),
-        flag("backup-interval", Duration, "6h",
+        flag("backup-interval", StrictDuration, "6h",
             "Time between full copies. Writes are uploaded every second."),
-        flag("backup-retention", Duration, "168h",
+        flag("backup-retention", StrictDuration, "168h",
             "How far back you can restore. Older backups are deleted. 0 keeps everything."),
     ]),
     ("Client APIs and authentication", &[
@@ -224,7 +228,7 @@ pub const GROUPS: [(&str, &[Flag]); 12] = [
             .renamed_from("experimental-peer-skip-client-san-verification"),
     ]),
     ("Limits and history", &[
-        flag("quota-backend-bytes", Int, "0",
+        flag("quota-backend-bytes", SignedSize, "0",
             "Reject writes once the data exceeds this many bytes. 0 means 2 GiB; a negative value \
              disables the quota. Recent history and most writes of Kubernetes may use up to a \
              quarter more."),
@@ -234,7 +238,7 @@ pub const GROUPS: [(&str, &[Flag]); 12] = [
         flag("kubernetes-prefix", Text, "/registry",
             "Same as kube-apiserver's --etcd-prefix. When the quota is full, only the kind of \
              objects under it that keeps growing is rejected."),
-        flag("max-request-bytes", Uint, "1572864",
+        flag("max-request-bytes", Size, "1572864",
             "Maximum request size in bytes, up to 33554432."),
         flag("max-txn-ops", Uint, "128", "Maximum number of operations in a transaction."),
         flag("max-concurrent-streams", Uint32, "4294967295",
@@ -243,10 +247,10 @@ pub const GROUPS: [(&str, &[Flag]); 12] = [
             "Number of threads serving clients, in addition to the Raft thread. With 0, the Raft \
              thread serves clients too. auto is the number of cores minus one, or 0 on one or two \
              cores."),
-        flag("history-memory-bytes", Uint, "268435456",
+        flag("history-memory-bytes", Size, "268435456",
             "Memory budget for old key versions, in bytes. History is compacted early to stay \
              within it."),
-        flag("memory-limit-bytes", Uint, "0",
+        flag("memory-limit-bytes", Size, "0",
             "Memory limit for keys, history, requests and queues, in bytes. History is compacted \
              early to fit; if the keys do not fit, the NOSPACE alarm is raised. 0 uses the \
              container's limit or the machine's memory."),
@@ -275,7 +279,7 @@ pub const GROUPS: [(&str, &[Flag]); 12] = [
              lines."),
         flag("audit-log-prefixes", List, "",
             "Comma-separated key prefixes whose writes are audited. Default: all writes."),
-        flag("audit-log-max-bytes", Uint, "104857600",
+        flag("audit-log-max-bytes", Size, "104857600",
             "Rotate the audit log at this size (at least 1048576), keeping nine old files. 0 \
              disables rotation."),
         flag("listen-metrics-urls", Urls, "", "Additional URLs for /metrics and /health."),

@@ -1,14 +1,11 @@
 //! The configuration file: YAML (which includes JSON), with the structure of etcd's file.
 //!
 //! Keys are names of flags, ignoring case. Some are in sections such as
-//! `client-transport-security:`. A comma-separated list can be a YAML list. A plain number for a
-//! duration is in nanoseconds, as in etcd. Scalars are read as text: the flag decides whether `y`
-//! is a name or a boolean.
+//! `client-transport-security:`. A comma-separated list can be a YAML list. For etcd's durations, a
+//! plain number is in nanoseconds. Scalars are read as text: the flag decides whether `y` is a name
+//! or a boolean.
 
-use std::collections::BTreeSet;
-
-use saphyr::{ScalarStyle, Yaml, YamlLoader};
-use saphyr_parser::Parser;
+use quorate_client::cli::yaml::{Entry, Node, Yaml};
 
 use super::error::{SettingError, invalid};
 use super::flags::{Flag, Kind};
@@ -27,57 +24,67 @@ const SECTIONS: [&str; 7] = [
     "discovery-config.client.auth",
 ];
 
-/// Reads the text of a file into `settings`. As in etcd, an unknown key only causes a warning. A
+/// The sections in which a misspelt key could turn off a check of certificates.
+const TLS_SECTIONS: [&str; 3] =
+    ["client-transport-security", "peer-transport-security", "discovery-config.client.secure"];
+/// The only key in these sections that etcd has, and no flag sets.
+const DISCOVERY_SERVER_NAME: &str = "discovery-config.client.secure.server-name";
+
+/// Reads a file into `settings`. An unknown key only causes a warning, except in a TLS section. A
 /// known key in the wrong section is an error.
-pub(super) fn read(text: &str, settings: &mut Settings) -> Result<(), SettingError> {
-    match load(text)? {
-        Some(document) if !is_null(&document) => read_section("", &document, settings),
-        _ => Ok(()),
+pub(super) fn read(bytes: &[u8], settings: &mut Settings) -> Result<(), SettingError> {
+    let yaml = Yaml::parse(bytes).or_else(|error| invalid(error.to_string()))?;
+    for key in &yaml.replaced_keys {
+        warn_of_duplicate(key, settings);
+    }
+    match &yaml.documents[..] {
+        [] => Ok(()),
+        [document] => read_section("", document, settings),
+        _ => invalid("the file has more than one YAML document: remove the --- between them"),
     }
 }
 
 /// Reads the keys of a section. The file itself is the section "".
 ///
 /// The case of keys is ignored, as in etcd, which decodes its file with Go's JSON package.
-fn read_section(
-    section: &str,
-    node: &Yaml<'_>,
-    settings: &mut Settings,
-) -> Result<(), SettingError> {
-    let name = if section.is_empty() { "the file" } else { section };
-    let Yaml::Mapping(entries) = node else {
+fn read_section(section: &str, node: &Node, settings: &mut Settings) -> Result<(), SettingError> {
+    let Node::Mapping(entries) = node else {
+        let name = if section.is_empty() { "the file" } else { section };
         return invalid(format!("{name} must be a mapping"));
     };
-    let mut keys = BTreeSet::new();
-    for (key, value) in entries {
-        let Yaml::Representation(key, ..) = key else {
-            return invalid(format!("{name} has a key that is not a string"));
-        };
+    let mut entries = entries.to_vec();
+    // In etcd, `name` replaces `Name`, wherever it is.
+    entries.sort_by_key(|entry| !entry.key.contains(char::is_uppercase));
+    for Entry { key, value, .. } in &entries {
         let key = key.to_ascii_lowercase();
         let path = join(section, &key);
-        if !keys.insert(key.clone()) {
-            return invalid(format!("{name} has a duplicate key: {key}"));
-        }
-        // etcd's sample file lists many keys without a value.
-        if is_null(value) {
-            continue;
-        }
-        if SECTIONS.contains(&path.as_str()) {
-            read_section(&path, value, settings)?;
-        } else if let Some(flag) = find(section, &key) {
-            set(flag, &path, value, settings)?;
-        } else {
-            check_unknown(&key, &path, settings)?;
+        let is_section = SECTIONS.contains(&path.as_str());
+        match (find(section, &key), value) {
+            (None, _) if !is_section => check_unknown(section, &key, value, settings)?,
+            // etcd's sample file lists many keys without a value.
+            (_, Node::Null) => {}
+            (Some(flag), _) => set(flag, &path, value, settings)?,
+            (None, _) => read_section(&path, value, settings)?,
         }
     }
     Ok(())
 }
 
-/// Fails for a key that is valid elsewhere, and warns of any other.
-fn check_unknown(key: &str, path: &str, settings: &mut Settings) -> Result<(), SettingError> {
+/// Fails for a key that is valid elsewhere or is in a TLS section, and warns of any other.
+fn check_unknown(
+    section: &str,
+    key: &str,
+    value: &Node,
+    settings: &mut Settings,
+) -> Result<(), SettingError> {
+    let path = join(section, key);
     let outer = SECTIONS.into_iter().filter(|section| !section.contains('.'));
     let sections = std::iter::once("").chain(outer).filter(|section| find(section, key).is_some());
     let valid_paths: Vec<_> = sections.map(|section| join(section, key)).collect();
+    let is_known = !valid_paths.is_empty() || key == "config-file" || path == DISCOVERY_SERVER_NAME;
+    if is_known && matches!(value, Node::Null) {
+        return Ok(());
+    }
     if !valid_paths.is_empty() {
         let valid_paths = valid_paths.join(" or ");
         return invalid(format!("{path:?} is in the wrong place: write it as {valid_paths}"));
@@ -85,11 +92,25 @@ fn check_unknown(key: &str, path: &str, settings: &mut Settings) -> Result<(), S
     if key == "config-file" {
         return invalid("\"config-file\" cannot be set in a file");
     }
+    if path == DISCOVERY_SERVER_NAME {
+        let reason = "a certificate must match the host of its endpoint";
+        settings.warn_once(format!("{path:?} in the config file has no effect: {reason}"));
+        return Ok(());
+    }
+    let meant = table::suggestion(key, str::to_owned);
+    if TLS_SECTIONS.contains(&section) {
+        return invalid(format!("{path:?} is not a TLS setting: correct or remove it{meant}"));
+    }
     settings.warn_once(format!(
-        "{path:?} in the config file is ignored: neither etcd nor Quorate has such a setting{}",
-        table::suggestion(key, str::to_owned)
+        "{path:?} in the config file is ignored: neither etcd nor Quorate has such a setting{meant}"
     ));
     Ok(())
+}
+
+fn warn_of_duplicate(key: &str, settings: &mut Settings) {
+    settings.warn_once(format!(
+        "the config file sets {key:?} more than once, and only one value counts: remove the others"
+    ));
 }
 
 fn join(section: &str, key: &str) -> String {
@@ -97,24 +118,6 @@ fn join(section: &str, key: &str) -> String {
         "" => key.to_owned(),
         _ => format!("{section}.{key}"),
     }
-}
-
-/// The only document of the text, with unparsed scalars. `None` for an empty text.
-fn load(text: &str) -> Result<Option<Yaml<'_>>, SettingError> {
-    let mut loader = YamlLoader::<Yaml<'_>>::default();
-    // Keep scalars as written, so that a name such as `007` does not become a number.
-    loader.early_parse(false);
-    Parser::new_from_str(text)
-        .load(&mut loader, true)
-        .or_else(|error| invalid(error.to_string()))?;
-    if let Some(error) = loader.error() {
-        return invalid(error.to_string());
-    }
-    let mut documents = loader.into_documents();
-    if documents.len() > 1 {
-        return invalid("the file has more than one YAML document");
-    }
-    Ok(documents.pop())
 }
 
 /// The flag that a key of a section sets.
@@ -142,11 +145,11 @@ fn find(section: &str, key: &str) -> Option<&'static Flag> {
 fn set(
     flag: &'static Flag,
     key: &str,
-    value: &Yaml<'_>,
+    value: &Node,
     settings: &mut Settings,
 ) -> Result<(), SettingError> {
     let text = match value {
-        Yaml::Sequence(items) => {
+        Node::List(items) => {
             let items: Result<Vec<_>, _> = items.iter().map(|item| scalar(item, key)).collect();
             items?.join(",")
         }
@@ -161,23 +164,22 @@ fn set(
         (Kind::Duration, _) => integer::<i64>(&text).map_or(text.clone(), |ns| format!("{ns}ns")),
         _ => text.clone(),
     };
+    let previous = settings.values.get(flag.name).cloned();
     let done = settings.set(flag, &value);
-    done.or_else(|reason| invalid(format!("invalid value {text:?} for {key}: {reason}")))
-}
-
-fn scalar<'a>(node: &'a Yaml<'_>, key: &str) -> Result<&'a str, SettingError> {
-    match node {
-        Yaml::Representation(text, ..) => Ok(text),
-        _ => invalid(format!("{key} must be a string, a number, a boolean or a list of these")),
+    done.or_else(|reason| invalid(format!("invalid value {text:?} for {key}: {reason}")))?;
+    // Keys in different spellings or sections can set the same flag.
+    if previous.is_some_and(|previous| previous != settings.text(flag.name)) {
+        warn_of_duplicate(flag.name, settings);
     }
+    Ok(())
 }
 
-fn is_null(node: &Yaml<'_>) -> bool {
+fn scalar<'a>(node: &'a Node, key: &str) -> Result<&'a str, SettingError> {
     match node {
-        Yaml::Representation(text, ScalarStyle::Plain, None) => {
-            // Only an unquoted, untagged scalar can be null: `"null"` is a string.
-            matches!(text.as_ref(), "" | "~" | "null" | "Null" | "NULL")
+        Node::Null => Ok(""),
+        Node::Scalar(text) => Ok(text),
+        Node::List(_) | Node::Mapping(_) => {
+            invalid(format!("{key} must be a string, a number, a boolean or a list of these"))
         }
-        _ => false,
     }
 }

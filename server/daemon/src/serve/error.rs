@@ -6,6 +6,7 @@ use quorate_net::tls::TlsError;
 use quorate_node::OpenError;
 
 use crate::bootstrap::BootError;
+use crate::config::SettingError;
 use crate::convert::ConvertError;
 use crate::exposure::OpenPort;
 use crate::join::JoinError;
@@ -61,6 +62,9 @@ pub enum ServeError {
     /// The settings of backups cannot be used.
     #[error("cannot write backups: {0}")]
     Backup(#[from] quorate_backup::BackupError),
+    /// `--backup-to` looks mistyped.
+    #[error(transparent)]
+    BackupLocation(#[from] SettingError),
     /// The cluster has removed the member.
     #[error("{0}")]
     Removed(String),

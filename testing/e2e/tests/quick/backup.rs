@@ -260,7 +260,7 @@ fn a_directory_that_the_members_do_not_share_is_reported() {
     let mut members = Member::group::<2>();
     for member in &mut members {
         // The flags are equal, as on two machines that each have this path on a local disk.
-        let mut command = member.command(&["--backup-to=backup"]);
+        let mut command = member.command(&["--backup-to=./backup"]);
         command.current_dir(member.path(""));
         member.spawn(&mut command);
     }

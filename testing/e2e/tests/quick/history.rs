@@ -99,7 +99,7 @@ fn a_time_before_a_migration_is_refused_with_a_revision_to_use() {
     let migrate = || {
         let mut command = program("quorate");
         command.args(["migrate", "--from", &old.url(), "--to", &new.url(), "--prefix=k"]);
-        command.arg("--stall-timeout=90");
+        command.arg("--stall-timeout=90s");
         command
     };
     let write = |value| {

@@ -16,7 +16,7 @@ fn a_prefix_gets_its_revisions_and_only_its_leases() {
         let mut command = program("quorate");
         command.args(["migrate", "--from", &old.url(), "--to", &new.url(), "--prefix", prefix]);
         // The machine may be busy.
-        command.arg("--stall-timeout=90");
+        command.arg("--stall-timeout=90s");
         command
     };
     old.put_leased("/a/leased", 1, 600);

@@ -316,7 +316,7 @@ fn a_time_during_a_migration_is_refused() {
     let migrate = || {
         let mut command = program("quorate");
         command.args(["migrate", "--from", &old.url(), "--to", &new.url(), "--prefix=/"]);
-        command.arg("--stall-timeout=90");
+        command.arg("--stall-timeout=90s");
         command
     };
     old.put("/first", "");

@@ -103,7 +103,7 @@ impl Plan {
             words.push("--without-v2");
         }
         if !self.has_long_stall_timeout {
-            words.push("--stall-timeout=6");
+            words.push("--stall-timeout=6s");
         }
         words
     }

@@ -46,7 +46,7 @@ async fn save(channel: &Channel, path: &Path) {
 fn restore(file: &Path, data_dir: &Path) {
     let restore = Restore {
         data_dir: Some(data_dir.display().to_string()),
-        name: "default".to_owned(),
+        name: None,
         initial_cluster: None,
         initial_cluster_token: None,
         initial_advertise_peer_urls: None,

@@ -4,7 +4,7 @@
 
 use std::path::PathBuf;
 
-use clap::{Arg, Parser, Subcommand};
+use clap::{Parser, Subcommand};
 
 use crate::arguments::{Restore, WriteOut};
 
@@ -16,7 +16,7 @@ pub(crate) struct Etcdutl {
     #[command(subcommand)]
     pub(crate) command: Command,
     /// The output format.
-    #[arg(short, long, global = true, value_enum, default_value_t)]
+    #[arg(short, long, global = true, value_enum, default_value_t, ignore_case = true)]
     pub(crate) write_out: WriteOut,
     /// Ignored: no command waits for a lock.
     #[arg(long, global = true)]
@@ -40,7 +40,6 @@ pub(crate) enum Snapshot {
         file: PathBuf,
     },
     /// Verify a snapshot's SHA-256 and create a data directory from it.
-    #[command(mut_args = without_etcd_variable)]
     Restore {
         /// The snapshot file.
         file: PathBuf,
@@ -56,15 +55,4 @@ pub(crate) enum Snapshot {
         #[arg(long)]
         initial_memory_map_size: Option<u64>,
     },
-}
-
-/// etcd's tool does not read the server's variables, so scripts expect the defaults even if they
-/// are set. The variables that only Quorate has still guard against a split brain.
-fn without_etcd_variable(arg: Arg) -> Arg {
-    let id = arg.get_id().as_str();
-    if id == "name" || id == "data_dir" || id.starts_with("initial_") {
-        arg.env(None::<&'static str>)
-    } else {
-        arg
-    }
 }

@@ -4,9 +4,9 @@ use std::path::Path;
 
 use quorate_proto::shell;
 
+use super::backup;
 use super::host::Host;
 use super::operator::Operator;
-use super::{backup, change};
 
 /// Returns the paragraphs to print. `new_hosts` are those whose folders this run has created.
 pub(super) fn text(
@@ -40,13 +40,18 @@ pub(super) fn text(
     format!("\n{}", paragraphs.join("\n\n"))
 }
 
-/// Returns the paragraphs to print after a change of the addresses or the backup.
-pub(super) fn after_change(dir: &Path, operator: &Operator, has_new_addresses: bool) -> String {
+/// Returns the paragraphs to print after a change of the addresses or the backup. `hosts` are those
+/// that have a folder.
+pub(super) fn after_change(
+    dir: &Path,
+    operator: &Operator,
+    hosts: &[Host],
+    has_new_addresses: bool,
+) -> String {
     let operator_path = quote(&Operator::path(dir));
     let mut paragraphs = vec![format!(
         "Replace your safe copy of {operator_path}: the old one has outdated settings."
     )];
-    let hosts = change::machines(dir);
     let missing: Vec<_> =
         operator.founders().into_iter().filter(|host| !hosts.contains(host)).collect();
     if !missing.is_empty() {
@@ -62,7 +67,7 @@ pub(super) fn after_change(dir: &Path, operator: &Operator, has_new_addresses: b
         format!(
             "Stop the servers. Each HOST.data directory must have its server's current address in \
              its name.\n{}",
-            start_commands(dir, &hosts)
+            start_commands(dir, hosts)
         )
     } else {
         "Copy each machine's folder there, and run as root, on one machine at a time:\n  \

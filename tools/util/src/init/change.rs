@@ -8,11 +8,14 @@
 use std::fs;
 use std::path::Path;
 
+use quorate_daemon::config::EnvironmentFile;
+
 use super::host::{self, Host, HostEntry};
-use super::operator::{BACKUP_KEY, ENV, Operator, SETTINGS, setting};
+use super::operator::{BACKUP_KEY, ENV, Operator, SETTINGS};
 use super::{backup, folder};
 use crate::output::{Result, named, print};
 use crate::secret;
+use crate::settings::{read_in_folders, read_variables};
 
 const JOIN: &str = "ETCD_JOIN";
 const BACKUP_TO: &str = "ETCD_BACKUP_TO";
@@ -30,13 +33,13 @@ pub(super) fn update_operator(
     for entry in entries {
         let Some(old_host) = &entry.old_host else { continue };
         check_new_address(dir, operator, old_host, &entry.host)?;
-        settings = with_new_address(&settings, old_host, &entry.host);
+        settings.set(JOIN, &with_new_address(settings.get(JOIN), old_host, &entry.host));
         endpoints.push((old_host, &entry.host));
     }
     let new_location = backup_to.filter(|location| *location != operator.backup_to());
     if let Some(location) = new_location {
         check_new_location(dir, operator, entries, location)?;
-        settings = with_setting(&settings, BACKUP_TO, location);
+        settings.set(BACKUP_TO, location);
         if entries[0].host.is_loopback() && backup::is_directory(location) {
             folder::create_private(location.as_ref())?;
         }
@@ -50,10 +53,10 @@ pub(super) fn update_operator(
         }
         let old = folder::keep(&path, &[SETTINGS, ENV, BACKUP_KEY])?;
         if new_location.is_some() {
-            folder::replace(&path.join(BACKUP_KEY), &secret::generate())?;
+            folder::replace(&path.join(BACKUP_KEY), secret::generate())?;
         }
         folder::replace(&path.join(ENV), &env)?;
-        folder::replace(&path.join(SETTINGS), &settings)?;
+        folder::replace(&path.join(SETTINGS), settings.text())?;
         let change = if new_location.is_some() { "has a new backup key" } else { "updated" };
         print(named(&path, &format!("{change}; the old files are in {}", old.display())))?;
         *operator = Operator::open(dir)?;
@@ -66,39 +69,40 @@ pub(super) fn update_operator(
 pub(super) fn update_machines(dir: &Path, operator: &Operator) -> Result<Vec<Host>> {
     let key = folder::read(&Operator::path(dir).join(BACKUP_KEY))?;
     let mut changed_hosts = Vec::new();
-    for host in machines(dir) {
+    for (host, old_settings) in machines(dir)? {
         let path = host.folder(dir);
-        let old_settings = folder::read(&path.join(SETTINGS))?;
         let mut settings = old_settings.clone();
         for name in [JOIN, BACKUP_TO] {
-            settings = with_setting(&settings, name, operator.setting(name));
+            settings.set(name, operator.setting(name));
         }
         if settings == old_settings {
             continue;
         }
         folder::keep(&path, &[SETTINGS, BACKUP_KEY])?;
-        if setting(&old_settings, BACKUP_TO) != operator.backup_to() {
+        if old_settings.get(BACKUP_TO) != operator.backup_to() {
             folder::replace(&path.join(BACKUP_KEY), &key)?;
         }
-        folder::replace(&path.join(SETTINGS), &settings)?;
+        folder::replace(&path.join(SETTINGS), settings.text())?;
         print(named(&path, &"updated"))?;
         changed_hosts.push(host);
     }
     Ok(changed_hosts)
 }
 
-/// The hosts that have a folder in `dir`, sorted. A folder with another name is an old copy.
-pub(super) fn machines(dir: &Path) -> Vec<Host> {
-    let mut hosts: Vec<Host> = Vec::new();
-    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
-        let settings = fs::read_to_string(entry.path().join(SETTINGS)).unwrap_or_default();
-        let name = setting(&settings, "ETCD_NAME");
-        if entry.file_name() == name {
-            hosts.extend(name.parse::<Host>());
+/// The hosts that have a folder in `dir`, sorted, with their settings. A folder with another name
+/// is an old copy.
+pub(super) fn machines(dir: &Path) -> Result<Vec<(Host, EnvironmentFile)>> {
+    let mut machines = Vec::new();
+    for (folder, settings) in read_in_folders(dir, SETTINGS)? {
+        let name = settings.get("ETCD_NAME");
+        if let Ok(host) = name.parse::<Host>()
+            && folder.ends_with(name)
+        {
+            machines.push((host, settings));
         }
     }
-    hosts.sort_by_key(Host::to_string);
-    hosts
+    machines.sort_by_key(|(host, _)| host.to_string());
+    Ok(machines)
 }
 
 fn is_known(dir: &Path, operator: &Operator, host: &Host) -> bool {
@@ -140,7 +144,7 @@ fn check_new_location(
         }
     }
     for old in folder::old_folders(&path).take_while(|old| folder::exists(old)) {
-        if setting(&folder::read(&old.join(SETTINGS))?, BACKUP_TO) == location {
+        if read_variables(&old.join(SETTINGS))?.get(BACKUP_TO) == location {
             return Err(format!(
                 "{location} has this cluster's earlier backup, whose key is in {}. Omit \
                  --backup-to, or choose an empty location",
@@ -170,27 +174,13 @@ fn retire(dir: &Path, host: &Host) -> Result<()> {
 }
 
 /// Replaces a host in `ETCD_JOIN`, and keeps its port.
-fn with_new_address(settings: &str, old: &Host, new: &Host) -> String {
+fn with_new_address(join: &str, old: &Host, new: &Host) -> String {
     let mut addresses = Vec::new();
-    for address in setting(settings, JOIN).split(',') {
+    for address in join.split(',') {
         addresses.push(match address.strip_prefix(&old.in_url()) {
             Some(port) if port.is_empty() || port.starts_with(':') => new.in_url() + port,
             _ => address.to_owned(),
         });
     }
-    with_setting(settings, JOIN, &addresses.join(","))
-}
-
-/// Changes the lines that set a variable, unless it has this value.
-fn with_setting(settings: &str, name: &str, value: &str) -> String {
-    if setting(settings, name) == value {
-        return settings.to_owned();
-    }
-    let prefix = format!("{name}=");
-    let mut text = String::new();
-    for line in settings.lines().filter(|line| !line.starts_with(&prefix)) {
-        text += line;
-        text.push('\n');
-    }
-    text + &prefix + value + "\n"
+    addresses.join(",")
 }

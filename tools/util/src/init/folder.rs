@@ -5,7 +5,6 @@ use std::io::Write as _;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use quorate_net::tls::write_new;
 use quorate_node::random;
 use quorate_os::PendingFile;
 
@@ -48,7 +47,8 @@ pub(super) fn keep(path: &Path, names: &[&str]) -> Result<PathBuf> {
     let old = old_folders(path).find(|old| !exists(old)).expect("a number is unused");
     create(&old, |temporary| {
         for name in names {
-            write_new(&temporary.join(name), 0o600, &read(&path.join(name))?)?;
+            let file = path.join(name);
+            replace(&temporary.join(name), fs::read(&file).map_err(|error| named(&file, &error))?)?;
         }
         Ok(())
     })?;
@@ -56,9 +56,9 @@ pub(super) fn keep(path: &Path, names: &[&str]) -> Result<PathBuf> {
 }
 
 /// Replaces a file atomically and durably.
-pub(super) fn replace(file: &Path, content: &str) -> Result<()> {
+pub(super) fn replace(file: &Path, content: impl AsRef<[u8]>) -> Result<()> {
     let replaced = PendingFile::create(file).and_then(|pending| {
-        pending.file().write_all(content.as_bytes())?;
+        pending.file().write_all(content.as_ref())?;
         pending.replace()
     });
     Ok(replaced.map_err(|error| named(file, &error))?)

@@ -25,7 +25,7 @@ pub(super) fn create(path: &Path, host: &Host, operator: &Operator) -> Result<()
             write_new(&temporary.join(name), 0o700, script)?;
         }
         // It may contain credentials for the backup.
-        write_new(&temporary.join(SETTINGS), 0o600, &settings(host, &operator.settings))
+        write_new(&temporary.join(SETTINGS), 0o600, &settings(host, operator.settings.text()))
     })
 }
 
@@ -36,6 +36,8 @@ pub(super) fn find_any(dir: &Path) -> Option<PathBuf> {
 }
 
 fn settings(host: &Host, shared_settings: &str) -> String {
+    // The scripts would read a carriage return as part of a value.
+    let shared_settings = shared_settings.replace("\r\n", "\n");
     let listen_client_url = host.listen_url(CLIENT_PORT);
     let client_url = host.url(CLIENT_PORT);
     let listen_peer_url = host.listen_url(PEER_PORT);

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use quorate_daemon::config::EnvironmentFile;
 use quorate_net::tls::{Authority, write_new};
 use quorate_proto::shell;
 
@@ -10,6 +11,7 @@ use super::host::{self, CLIENT_PORT, Host, OPERATOR, PEER_PORT};
 use crate::certificates::read_authority;
 use crate::output::Result;
 use crate::secret;
+use crate::settings::{read_variables, warn_of_ignored_lines};
 
 /// The file of settings, in the operator's folder and in each machine's.
 pub(super) const SETTINGS: &str = "settings";
@@ -24,7 +26,7 @@ pub(super) struct Operator {
     /// The name and the content of each file.
     pub(super) secrets: Vec<(&'static str, String)>,
     /// The operator may have edited them, for example to add credentials.
-    pub(super) settings: String,
+    pub(super) settings: EnvironmentFile,
 }
 
 impl Operator {
@@ -58,7 +60,9 @@ impl Operator {
         for name in SECRETS {
             secrets.push((name, read(name)?));
         }
-        let settings = read(SETTINGS)?;
+        let settings = read_variables(&path.join(SETTINGS))
+            .map_err(|error| format!("{error}. Restore it from your copy of this folder"))?;
+        warn_of_ignored_lines(&path.join(SETTINGS), &settings);
         let authority = read_authority(&path)?;
         Ok(Self { authority, secrets, settings })
     }
@@ -83,15 +87,8 @@ impl Operator {
     }
 
     pub(super) fn setting(&self, name: &str) -> &str {
-        setting(&self.settings, name)
+        self.settings.get(name)
     }
-}
-
-/// The last value of a variable, as systemd and shells use it; empty if it is not set.
-pub(super) fn setting<'a>(settings: &'a str, name: &str) -> &'a str {
-    let mut lines = settings.lines().rev();
-    let value = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
-    value.unwrap_or_default().trim_matches(['"', '\''])
 }
 
 /// Copies the CA that the operator has put into `dir`, or creates one.

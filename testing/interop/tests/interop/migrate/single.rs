@@ -32,7 +32,7 @@ impl Pair {
         command.args(["migrate", "--from", &self.old.url(), "--to", &self.new.url()]);
         if !flags.contains("--stall-timeout") {
             // The machine may be busy.
-            command.arg("--stall-timeout=90");
+            command.arg("--stall-timeout=90s");
         }
         command.args(flags.split_whitespace()).args(super::confirmations(flags));
         command

@@ -12,10 +12,10 @@ use base64::engine::general_purpose::STANDARD;
 use poly1305::Poly1305;
 use poly1305::universal_hash::KeyInit as _;
 use quorate_client::cli::failure::Failure;
+use quorate_client::cli::yaml::{Node, Yaml};
 use quorate_kubernetes::is_object;
 use salsa20::XSalsa20;
 use salsa20::cipher::{KeyIvInit as _, StreamCipher as _};
-use saphyr::{LoadableYamlNode as _, Yaml};
 
 /// Takes the secret, the storage key, and the value after its prefix.
 type Decrypt = fn(&[u8], &[u8], &[u8]) -> Option<Vec<u8>>;
@@ -36,21 +36,19 @@ struct EncryptionKey {
 
 impl Keyring {
     pub(super) fn read(path: &Path) -> Result<Self, Failure> {
-        let text = std::fs::read_to_string(path);
-        let text = text.map_err(|error| Failure::arguments(error.to_string()));
+        let bytes = std::fs::read(path).map_err(|error| Failure::arguments(error.to_string()));
         let context = format!("cannot use --encryption-provider-config {}", path.display());
-        text.and_then(|text| Self::parse(&text)).map_err(|failure| failure.context(&context))
+        bytes.and_then(|bytes| Self::parse(&bytes)).map_err(|failure| failure.context(&context))
     }
 
-    fn parse(text: &str) -> Result<Self, Failure> {
-        let documents = Yaml::load_from_str(text);
-        let documents = documents.map_err(|error| Failure::arguments(error.to_string()))?;
+    fn parse(bytes: &[u8]) -> Result<Self, Failure> {
+        let yaml = Yaml::parse(bytes).map_err(|error| Failure::arguments(error.to_string()))?;
         // All keys count for all resources, because the file may have changed since the write.
-        let resources = documents.iter().flat_map(|document| list(document, "resources"));
+        let resources = yaml.documents.iter().flat_map(|document| list(document, "resources"));
         let mut keys = Vec::new();
         for entry in resources.flat_map(|resource| list(resource, "providers")) {
             for (provider, decrypt) in PROVIDERS {
-                let settings = entry.as_mapping_get(provider).into_iter();
+                let settings = entry.get(provider).into_iter();
                 for key in settings.flat_map(|settings| list(settings, "keys")) {
                     let key = EncryptionKey::new(provider, decrypt, key);
                     keys.push(key.ok_or(Failure::arguments(format!(
@@ -79,16 +77,16 @@ impl Keyring {
 }
 
 impl EncryptionKey {
-    fn new(provider: &str, decrypt: Decrypt, key: &Yaml<'_>) -> Option<Self> {
-        let name = key.as_mapping_get("name")?.as_str()?;
-        let secret = STANDARD.decode(key.as_mapping_get("secret")?.as_str()?.trim()).ok()?;
+    fn new(provider: &str, decrypt: Decrypt, key: &Node) -> Option<Self> {
+        let name = key.get("name")?.text()?;
+        let secret = STANDARD.decode(key.get("secret")?.text()?.trim()).ok()?;
         let prefix = format!("k8s:enc:{provider}:v1:{name}:");
         [16, 24, 32].contains(&secret.len()).then_some(Self { prefix, secret, decrypt })
     }
 }
 
-fn list<'a, 'text>(node: &'a Yaml<'text>, name: &str) -> &'a [Yaml<'text>] {
-    node.as_mapping_get(name).and_then(Yaml::as_vec).map_or(&[], Vec::as_slice)
+fn list<'a>(node: &'a Node, name: &str) -> &'a [Node] {
+    node.get(name).map_or(&[], Node::items)
 }
 
 fn aes_cbc(secret: &[u8], _: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
@@ -127,4 +125,39 @@ fn secretbox(secret: &[u8], _: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
     let plaintext = buffer.split_off(32);
     let expected = Poly1305::new_from_slice(&buffer).ok()?.compute_unpadded(ciphertext);
     verify_slices_are_equal(&expected, tag).ok().map(|()| plaintext)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FILE: &str = "\
+resources:
+  - providers:
+      - aescbc:
+          keys:
+            - name: 1
+              secret: MDEyMzQ1Njc4OWFiY2RlZg==
+";
+
+    #[test]
+    fn the_keys_do_not_depend_on_how_the_file_was_saved() {
+        let utf16 = format!("\u{feff}{FILE}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let variants: [Vec<u8>; 7] = [
+            FILE.into(),
+            FILE.replace('\n', "\r\n").into(),
+            FILE.replace('\n', "  \n").into(),
+            FILE.trim_end().into(),
+            format!("\u{feff}{FILE}").into(),
+            format!("{FILE}---\n").into(),
+            utf16,
+        ];
+        for bytes in variants {
+            let Ok(Keyring(keys)) = Keyring::parse(&bytes) else { panic!("{bytes:?}") };
+            assert_eq!(keys[0].prefix, "k8s:enc:aescbc:v1:1:");
+            assert_eq!(keys[0].secret, b"0123456789abcdef");
+        }
+        // The API server's keys are case-sensitive, too.
+        assert!(Keyring::parse(FILE.replace("secret", "Secret").as_bytes()).is_err());
+    }
 }

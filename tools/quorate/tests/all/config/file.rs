@@ -13,7 +13,7 @@ fn parse(args: &[&str], env: &[(&str, &str)], file: &str) -> Result<Invocation, 
     let env = env.iter().map(|(name, value)| (OsString::from(name), OsString::from(value)));
     quorate::parse(args.iter().map(OsString::from), env, |path| {
         assert_eq!(path, Path::new("q.yaml"));
-        Ok(file.to_owned())
+        Ok(file.into())
     })
 }
 
@@ -97,7 +97,85 @@ fn keys_are_matched_in_any_case() {
     assert!(config.tls.clients.client_cert_auth);
     assert_eq!(config.tls.clients.trusted_ca_file.as_deref(), Some(Path::new("ca")));
     assert_eq!(warnings, [""; 0]);
-    assert_refused("name: a\nName: b", "the file has a duplicate key: name");
+}
+
+#[test]
+fn a_repeated_key_has_etcds_value_and_causes_a_warning() {
+    for file in ["name: a\nname: b", "Name: a\nname: b", "name: b\nName: a"] {
+        let (config, warnings) = served(file);
+        assert_eq!(config.member.name, "b", "{file}");
+        assert!(warnings[0].contains("sets \"name\" more than once"), "{warnings:?}");
+    }
+    assert_eq!(served("name:\nname: b"), served("name: b"));
+    assert_eq!(served("name: b\nname:").0, Config::default());
+}
+
+#[test]
+fn merge_keys_share_settings() {
+    let (config, _) = served(
+        "<<: {data-dir: d}\n\
+         peer-transport-security: &tls\n  trusted-ca-file: ca\n  client-cert-auth: true\n  \
+         cert-file: peer\n  key-file: k\n\
+         client-transport-security:\n  <<: *tls\n  cert-file: client\n",
+    );
+    assert_eq!(config.member.data_dir, Path::new("d"));
+    assert!(config.tls.clients.client_cert_auth);
+    let expected = Transport { cert_file: Some("client".into()), ..config.tls.peers };
+    assert_eq!(config.tls.clients, expected);
+}
+
+#[test]
+fn the_settings_do_not_depend_on_how_the_file_was_saved() {
+    let marked = format!("\u{feff}{SETTINGS}");
+    let variants: [Vec<u8>; 11] = [
+        SETTINGS.replace('\n', "\r\n").into(),
+        SETTINGS.replace('\n', "  \n").into(),
+        SETTINGS.trim_end().into(),
+        SETTINGS.replace("periodic", "Periodic").replace("v2: yes", "V2: YES").into(),
+        SETTINGS.replace("[stderr, ", "[\n# stdout,\nstderr,\n").into(),
+        SETTINGS
+            .replace(": http://localhost:2379,", ": 'http://localhost:2379,\n")
+            .replace("7001", "7001'")
+            .into(),
+        format!("---{SETTINGS}---\n").into(),
+        [b"# caf\xe9", SETTINGS.as_bytes()].concat(),
+        marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        marked.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+        marked.into(),
+    ];
+    for bytes in variants {
+        let parsed = quorate::parse(["--config-file=q".into()], [], |_| Ok(bytes.clone()));
+        let expected = parse(&["--config-file=q.yaml"], &[], SETTINGS);
+        assert_eq!(parsed, expected, "{}", bytes.escape_ascii());
+    }
+}
+
+#[test]
+fn only_etcds_durations_may_be_bare_numbers() {
+    for key in ["backup-retention", "backup-interval", "shutdown-wait"] {
+        assert_refused(&format!("{key}: 30"), &format!("for {key}: time: missing unit"));
+        assert_refused(&format!("{key}: -1s"), "negative duration");
+    }
+    let (config, _) = served("backup-to: /b\nbackup-retention: 0\nwarning-apply-duration: 30");
+    assert_eq!(config.member.backup.unwrap().retention, None);
+    assert_eq!(config.member.slow_apply, Duration::from_nanos(30));
+}
+
+#[test]
+fn an_unknown_key_of_a_tls_section_is_refused() {
+    for file in [
+        "peer-transport-security: {x-note: 1}",
+        "client-transport-security: {client-cert-auht: true}",
+        "client-transport-security: {client-cert-auth true}",
+        "discovery-config: {client: {secure: {ca-cert: c}}}",
+    ] {
+        assert_refused(file, "is not a TLS setting");
+    }
+    let (_, warnings) = served(
+        "discovery-config: {client: {secure: {cert: c, key: k, cacert: a, server-name: n, \
+         insecure-transport: false, insecure-skip-tls-verify: false}}}",
+    );
+    assert_eq!(warnings.len(), 1, "{warnings:?}");
 }
 
 #[test]
@@ -271,14 +349,14 @@ fn the_sample_file_of_etcd_3_3_is_accepted() {
 #[test]
 fn unknown_keys_cause_a_warning() {
     let (config, warnings) =
-        served("x-note: hello\nx-more: {a: [b]}\npeer-transport-security: {x-note: 1}\nname: m1\n");
+        served("x-note: hello\nx-more: {a: [b]}\nsocket-options: {x-note: 1}\nname: m1\n");
     assert_eq!(config.member.name, "m1");
     let warning = |path| {
         format!(
             "{path:?} in the config file is ignored: neither etcd nor Quorate has such a setting"
         )
     };
-    let paths = ["x-note", "x-more", "peer-transport-security.x-note"];
+    let paths = ["x-note", "x-more", "socket-options.x-note"];
     assert_eq!(warnings, paths.map(warning));
 }
 
@@ -319,7 +397,7 @@ fn errors_name_the_key() {
         ("name: {a: b}", "name must be a string, a number, a boolean or a list of these"),
         ("- name", "the file must be a mapping"),
         ("[a]: b", "the file has a key that is not a string"),
-        ("name: a\nname: b", "duplicated key"),
+        ("name: 'a' b", "line 1"),
         ("name: a\n---\nname: b", "more than one YAML document"),
         ("name: [", "q.yaml: "),
         ("election-timeout: 60000", "--election-timeout[60000ms] is too long"),

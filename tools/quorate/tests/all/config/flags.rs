@@ -49,8 +49,6 @@ fn sample(flag: &Flag) -> &'static str {
         "log-outputs" => "stdout",
         "auto-compaction-retention" => "8",
         "auto-compaction-mode" => "revision",
-        "max-request-bytes" => "1000",
-        "audit-log-max-bytes" => "2000000",
         "election-timeout" => "2000",
         "distributed-tracing-address" => "a.example:1",
         "discovery" => "http://d.example/token",
@@ -65,7 +63,8 @@ fn sample(flag: &Flag) -> &'static str {
                 _ => "true",
             },
             Kind::Uint | Kind::Uint32 | Kind::Units(_) | Kind::Int | Kind::Legacy => "7",
-            Kind::Duration => "1m30s",
+            Kind::Size | Kind::SignedSize => "2MiB",
+            Kind::Duration | Kind::StrictDuration => "1m30s",
             Kind::Choice(words) => words[words.len() - 1],
         },
     }
@@ -237,8 +236,14 @@ fn invalid_flags_have_gos_errors() {
         (&["---name", "x"], "bad flag syntax: ---name"),
         (&["--=x"], "bad flag syntax: --=x"),
         (&["--name"], "flag needs an argument: -name"),
-        (&["--enable-v2=maybe"], "invalid boolean value \"maybe\" for -enable-v2: parse error"),
-        (&["--version=junk"], "invalid boolean value \"junk\" for -version: parse error"),
+        (
+            &["--enable-v2=maybe"],
+            "invalid boolean value \"maybe\" for -enable-v2: parse error: must be true or false",
+        ),
+        (
+            &["--version=junk"],
+            "invalid boolean value \"junk\" for -version: parse error: must be true or false",
+        ),
         (
             &["--heartbeat-interval", "abc"],
             "invalid value \"abc\" for flag -heartbeat-interval: parse error",
@@ -250,11 +255,12 @@ fn invalid_flags_have_gos_errors() {
         ),
         (
             &["--grpc-keepalive-min-time", "5"],
-            "invalid value \"5\" for flag -grpc-keepalive-min-time: time: invalid duration \"5\"",
+            "invalid value \"5\" for flag -grpc-keepalive-min-time: \
+             time: missing unit in duration \"5\": write 5s, 5m, 5h or 5d",
         ),
         (
             &["--initial-cluster-state", "foo"],
-            "invalid value \"foo\" for flag -initial-cluster-state: invalid value",
+            "invalid value \"foo\" for flag -initial-cluster-state: must be one of: new, existing",
         ),
         (
             &["--listen-client-urls", "http://127.0.0.1"],
@@ -330,10 +336,67 @@ fn util_does_not_suggest_hidden_commands() {
 }
 
 #[test]
-fn the_stall_timeout_is_a_duration_or_seconds() {
+fn the_stall_timeout_needs_a_unit() {
     let migrate = |timeout| parse(&["migrate", "--from=a:1", "--to=b:1", timeout], &[]);
-    assert_eq!(migrate("--stall-timeout=5m").unwrap(), migrate("--stall-timeout=300").unwrap());
+    assert_eq!(migrate("--stall-timeout=5m").unwrap(), migrate("--stall-timeout=300s").unwrap());
+    assert!(migrate("--stall-timeout=300").unwrap_err().to_string().contains("missing unit"));
     assert!(migrate("--stall-timeout=0").is_err());
+}
+
+#[test]
+fn every_size_accepts_units() {
+    for flag in config::flags().filter(|flag| flag.name.ends_with("-bytes")) {
+        let serve = |value: &str| served(&companions(flag), &[(&flag.variable(), value)]);
+        assert_eq!(serve("8MB"), serve("8000000"), "{}", flag.name);
+        assert_eq!(serve("8MiB"), serve("8388608"), "{}", flag.name);
+        assert_eq!(serve("8Mi"), serve("8388608"), "{}", flag.name);
+    }
+    let verify = |rate| parse(&["migrate", "--from=a:1", "--to=b:1", "--verify", rate], &[]);
+    assert_eq!(verify("--verify-rate=1Mi").unwrap(), verify("--verify-rate=1048576").unwrap());
+    assert!(verify("--verify-rate=3").is_err());
+}
+
+#[test]
+fn a_tiny_size_never_passes_in_silence() {
+    for flag in config::flags().filter(|flag| flag.name.ends_with("-bytes")) {
+        let text = match parse(&companions(flag), &[(&flag.variable(), "512")]) {
+            Ok(Invocation::Serve(_, warnings)) => warnings.concat(),
+            other => other.unwrap_err().to_string(),
+        };
+        assert!(text.contains(flag.name), "{}: {text}", flag.name);
+    }
+    assert!(refusal(&["--memory-limit-bytes=512"], &[]).0.contains("is only 512 bytes"));
+    assert!(served(&["--quota-backend-bytes=8"], &[]).1[0].contains("is only 8 bytes"));
+}
+
+#[test]
+fn a_choice_ignores_case_and_its_error_lists_the_valid_words() {
+    let others = ["log-level", "auto-compaction-mode", "tls-min-version", "cipher-suites"];
+    for flag in config::flags() {
+        if !matches!(flag.kind, Kind::Choice(_) | Kind::Bool) && !others.contains(&flag.name) {
+            continue;
+        }
+        let word = sample(flag);
+        let serve = |value: &str| parse(&companions(flag), &[(&flag.variable(), value)]);
+        assert_eq!(serve(&word.to_uppercase()), serve(word), "{}", flag.name);
+        assert_eq!(serve(&word.to_lowercase()), serve(word), "{}", flag.name);
+        let error = serve("other").unwrap_err().to_string();
+        assert!(error.contains(word), "{error}");
+    }
+}
+
+#[test]
+fn every_choice_of_a_command_ignores_case() {
+    let mut pending = vec![quorate_ctl::command_line(), quorate_util::etcdutl::command_line()];
+    pending.extend(quorate::command_line().get_subcommands().cloned());
+    while let Some(command) = pending.pop() {
+        for arg in command.get_arguments() {
+            let words = arg.get_possible_values();
+            let is_choice = !words.is_empty() && words.iter().all(|word| word.get_name() != "true");
+            assert!(!is_choice || arg.is_ignore_case_set(), "{command}: {}", arg.get_id());
+        }
+        pending.extend(command.get_subcommands().cloned());
+    }
 }
 
 #[test]

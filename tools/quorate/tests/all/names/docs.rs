@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::LazyLock;
 
+use quorate_client::cli::yaml::{Entry, Yaml};
 use regex::Regex;
-use saphyr::{LoadableYamlNode as _, Yaml};
 use serde_json::Value;
 
 use super::commands::{Commands, flag_in, is_identifier};
@@ -80,12 +80,12 @@ impl Docs {
 
 /// Returns the path of each key, such as `backup.to`.
 pub(super) fn yaml_paths(text: &str) -> BTreeSet<String> {
-    let documents = Yaml::load_from_str(text).expect("valid YAML");
+    let documents = Yaml::parse(text.as_bytes()).expect("valid YAML").documents;
     let mut pending = vec![(String::new(), &documents[0])];
     let mut paths = BTreeSet::new();
     while let Some((prefix, node)) = pending.pop() {
-        for (key, value) in node.as_mapping().into_iter().flatten() {
-            let path = format!("{prefix}{}", key.as_str().expect("a key is a string"));
+        for Entry { key, value, .. } in node.entries() {
+            let path = format!("{prefix}{key}");
             pending.push((format!("{path}."), value));
             paths.insert(path);
         }

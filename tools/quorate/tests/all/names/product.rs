@@ -205,7 +205,7 @@ impl Product {
 /// Whether the server reads this key of its configuration file.
 fn has_setting(key: &str) -> bool {
     let args = [OsString::from("--config-file=file")];
-    match quorate::parse(args, [], |_| Ok(format!("{key}: {{}}"))) {
+    match quorate::parse(args, [], |_| Ok(format!("{key}: {{}}").into())) {
         Ok(Invocation::Serve(_, warnings)) => warnings.iter().all(|warning| !warning.contains(key)),
         Ok(_) => false,
         // It refuses the value. An unknown key only causes a warning.

@@ -80,14 +80,14 @@ fn back_stops_after_a_foreign_write_at_the_same_revision() {
 #[test]
 fn a_cut_over_without_progress_releases_etcd() {
     let pair = beyond_the_quota();
-    let error = pair.migrate("--cut-over --stall-timeout=5").failure();
+    let error = pair.migrate("--cut-over --stall-timeout=5s").failure();
     assert_contains(&error, "no progress for 5 s");
     assert_contains(&error, "etcd accepts writes again");
     assert!(is_writable(&pair.old) && !is_writable(&pair.new));
 
     // CUTOVER-2: this may be the alarm of a cut-over to another cluster.
     set_alarm(&pair.old, "ACTIVATE", "CORRUPT");
-    let error = pair.migrate("--cut-over --stall-timeout=5").failure();
+    let error = pair.migrate("--cut-over --stall-timeout=5s").failure();
     assert_contains(&error, "because of an earlier cut-over");
     assert!(!is_writable(&pair.old));
 }
@@ -103,7 +103,7 @@ fn without_the_new_cluster_etcd_is_released_only_by_the_process_that_stopped_it(
     assert!(is_writable(&pair.old));
 
     set_alarm(&pair.old, "ACTIVATE", "CORRUPT");
-    let error = pair.migrate("--cut-over --stall-timeout=5").failure();
+    let error = pair.migrate("--cut-over --stall-timeout=5s").failure();
     assert_contains(&error, "etcd is still read-only");
     assert_contains(&error, &format!("--to {} --abort", pair.new.url()));
     assert_contains(&pair.migrate("--abort").failure(), "add --force");
@@ -121,7 +121,7 @@ fn a_return_without_progress_leaves_the_new_cluster_writable() {
     // A single member of etcd cannot restart a lease that has expired during the alarm.
     let ttl = || int(&pair.old.call("lease/timetolive", json!({"ID": 1}))["TTL"]);
     wait_until("an expired lease", || ttl() < 0);
-    let mut back = Process::spawn(&mut pair.command("--back --cut-over --stall-timeout=5"));
+    let mut back = Process::spawn(&mut pair.command("--back --cut-over --stall-timeout=5s"));
     assert_contains(&back.wait().failure(), "no progress");
     assert!(is_writable(&pair.new) && !is_writable(&pair.old));
 }
@@ -234,7 +234,7 @@ fn a_return_that_loses_the_new_cluster_stops_the_writes_of_etcd() {
 #[test]
 fn the_prompt_for_a_password_is_not_a_stall() {
     let pair = Pair::start(&[], &[]);
-    let flags = "--cut-over --stall-timeout=5 --without-auth --from-user=root";
+    let flags = "--cut-over --stall-timeout=5s --without-auth --from-user=root";
     let mut cut_over = pair.spawn(flags, "Password:");
     std::thread::sleep(std::time::Duration::from_secs(6));
     cut_over.write("secret\n");
