@@ -80,8 +80,14 @@ enum Task {
     Packages(tiers::Tests),
     /// Build the documentation as a book for browsers, in target/book.
     Book,
-    /// Generate the table of the fields of Kubernetes' objects, from the version that tests use.
-    KubernetesSchema,
+    /// Add a newer version of Kubernetes to the table of its objects' fields.
+    KubernetesSchema {
+        /// Its kube-apiserver for Linux, which is read and not run. kubectl also works, but
+        /// lacks the API groups `apiextensions` and `apiregistration`.
+        program: PathBuf,
+        /// Such as v1.37.1.
+        version: String,
+    },
     /// Write a sample of stored data to testdata/stored, for a new format version. Needs root.
     Sample {
         /// The sample's name.
@@ -118,7 +124,7 @@ fn main() -> Result<()> {
             setup::install(&release::NEEDS).and_then(|()| tests.run("release"))
         }
         Task::Book => book::build().map(|page| println!("{}", page.display())),
-        Task::KubernetesSchema => kubernetes_schema::run(),
+        Task::KubernetesSchema { program, version } => kubernetes_schema::run(&program, &version),
         Task::Sample { name, programs } => {
             run(cargo(&["run", "--bin=write-sample", &name]).arg(programs.canonicalize()?))
         }
