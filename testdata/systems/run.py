@@ -8,6 +8,7 @@ import os
 import sys
 
 import bad_endpoint
+import helm_rollouts
 import kubernetes
 import kubernetes_failover
 import kubernetes_flood
@@ -22,6 +23,7 @@ from harness import Process, run
 system, quorate, *etcd = sys.argv[1:]
 scenario = {
     "bad-endpoint": bad_endpoint.measure,
+    "helm-rollouts": helm_rollouts.check,
     "kubernetes-short": kubernetes.short,
     "kubernetes-replicas": kubernetes.on_replicas,
     "kubernetes-rescue": kubernetes.rescue,
@@ -47,7 +49,7 @@ scenario = {
 only_quorate = ["kubernetes-migration", "kubernetes-recovery", "kubernetes-redeployment", "kubernetes-replicas",
                 "kubernetes-rescue", "kubernetes-trial", "kubernetes-verification", "patroni-restore-v2",
                 "patroni-restore-v3", "patroni-guide", "trial", "kubernetes-restore-s3", "patroni-restore-s3",
-                "kubernetes-events", "vault-undo", "bad-endpoint"]
+                "kubernetes-events", "vault-undo", "bad-endpoint", "helm-rollouts"]
 programs = [quorate] if system in only_quorate else [quorate, *etcd]
 
 # etcd 3.6 refuses the flag, but ignores the variable.

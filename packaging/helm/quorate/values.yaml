@@ -178,14 +178,15 @@ resizeTimeout: 4m
 updateStrategy:
   # With OnDelete, an upgrade replaces only the pods that rollout.repair deletes.
   type: RollingUpdate
-# Each of these is a Job, with a Role for the members' pods.
+# Each of these has a Role for the members' pods.
 rollout:
-  # Hold back an upgrade that would stop a ready pod while another one is down.
+  # A Deployment replaces outdated pods one at a time, and never breaks quorum. If false, Kubernetes
+  # replaces them regardless of quorum, which without persistence can delete all data.
   guard: true
-  # Delete unready pods that have an outdated template and a persistent volume.
+  # A Job deletes unready pods that have an outdated template and a persistent volume.
   repair: true
 
-# Settings for all Job pods and the `helm test` pod.
+# Settings for all Job pods, the rollout pod and the `helm test` pod.
 jobs:
   # Job timeout, unless resizeTimeout or migration.timeout applies. Kubernetes terminates the Job
   # 50s later, even if it never started. Keep the total below Helm's --timeout.

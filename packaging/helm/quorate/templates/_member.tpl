@@ -180,7 +180,7 @@ spec:
     {{- end }}
 {{- end }}
 
-{{/* Lets a hook find out whether an upgrade replaces a pod. */}}
+{{/* Changes whenever an upgrade changes the pods. */}}
 {{- define "quorate.checksum" -}}
 {{ include "quorate.memberPod" . | fromYaml | toJson | sha256sum | trunc 16 }}
 {{- end }}

@@ -33,8 +33,8 @@ securityContext: {{ omit .Values.containerSecurityContext "enabled" | toJson }}
 {{- end }}
 
 {{/*
-The metadata and the start of the spec of a Job's pod. Takes the context, the component, and a
-service account if the Job calls Kubernetes.
+The metadata and the start of the spec of a pod that is no member. Takes the context, the component,
+and a service account if the pod calls Kubernetes.
 */}}
 {{- define "quorate.jobPod" -}}
 {{- $ := first . -}}

@@ -1,14 +1,11 @@
-{{- /* Two Jobs that make a rollout respect the quorum. See "Upgrades" in docs/chart.md. */ -}}
+{{- /* What replaces pods without breaking the quorum. See "Upgrades" in docs/chart.md. */ -}}
 
-{{- /*
-A service account that reaches only the members' pods. Takes the context, a suffix of the name, the
-verbs for pods, and annotations.
-*/ -}}
+{{- /* A service account that reaches only the members' pods. Takes the context and a suffix. */ -}}
 {{- define "quorate.rolloutAccount" }}
 {{- $ := first . }}
 {{- $name := include "quorate.fullname" $ }}
-{{- $account := print $name (index . 1) | quote }}
-{{- $metadata := print (include "quorate.metadata" (list $ (index . 1))) "\nannotations: " (last . | toJson) | nindent 2 }}
+{{- $account := print $name (last .) | quote }}
+{{- $metadata := include "quorate.metadata" . | nindent 2 }}
 ---
 apiVersion: v1
 kind: ServiceAccount
@@ -20,12 +17,18 @@ metadata: {{- $metadata }}
 rules:
   - apiGroups: [""]
     resources: [pods]
-    verbs: {{ index . 2 | toJson }}
+    verbs: [get, delete]
     resourceNames:
       {{- range until (int $.Values.replicaCount) }}
       - "{{ $name }}-{{ . }}"
       {{- end }}
-  - {apiGroups: [apps], resources: [statefulsets], verbs: [get], resourceNames: [{{ quote $name }}]}
+      {{- range until (int $.Values.readReplicas) }}
+      - "{{ $name }}-replica-{{ . }}"
+      {{- end }}
+  - apiGroups: [apps]
+    resources: [statefulsets]
+    verbs: [get]
+    resourceNames: [{{ quote $name }}, "{{ $name }}-replica"]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -34,54 +37,70 @@ roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $account }}}
 subjects: [{kind: ServiceAccount, name: {{ $account }}, namespace: {{ quote $.Release.Namespace }}}]
 {{- end }}
 
-{{- /* The spec of a Job. Takes the context, and guard or repair. */ -}}
-{{- define "quorate.rolloutJob" -}}
-{{- $ := first . -}}
-{{- $name := include "quorate.fullname" $ -}}
-{{ include "quorate.deadline" $.Values.jobs.timeout }}
+{{- define "quorate.repairJob" -}}
+{{- $name := include "quorate.fullname" . -}}
+{{ include "quorate.deadline" .Values.jobs.timeout }}
 {{- /* Nothing would start the repair again after an eviction. The deadline still ends it. */}}
-backoffLimit: {{ eq (last .) "repair" | ternary 20 0 }}
+backoffLimit: 20
 template:
-  {{- include "quorate.jobPod" (list $ (last .) (print $name "-" (last .))) | nindent 2 }}
+  {{- include "quorate.jobPod" (list . "repair" (print $name "-repair")) | nindent 2 }}
     restartPolicy: Never
     containers:
-      - name: {{ last . }}
-        {{- include "quorate.jobContainer" $ | nindent 8 }}
-        command: [quoratectl, cluster, rollout, {{ last . }}]
+      - name: repair
+        {{- include "quorate.jobContainer" . | nindent 8 }}
+        command: [quoratectl, cluster, rollout, repair]
         args:
           - {{ quote $name }}
-          - {{ quote $.Values.replicaCount }}
-          - --timeout={{ $.Values.jobs.timeout }}
-          {{- if eq (last .) "guard" }}
-          - --checksum={{ include "quorate.checksum" $ }}
-          {{- end }}
+          - {{ quote .Values.replicaCount }}
+          - --timeout={{ .Values.jobs.timeout }}
 {{- end }}
 
 {{- if and .Values.rollout.guard (ne .Values.updateStrategy.type "OnDelete") }}
-{{- $hook := dict "helm.sh/hook" "pre-upgrade,pre-rollback" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
-{{- /* The account is a hook as well: Argo CD also runs these before the first installation. */}}
-{{- include "quorate.rolloutAccount" (list . "-guard" (list "get") (merge (dict "helm.sh/hook-weight" "-3") $hook)) }}
+{{- $name := include "quorate.fullname" . }}
+{{- include "quorate.rolloutAccount" (list . "-rollout") }}
+{{- /* Not a Job: `kubectl rollout restart` and post-renderers change the pods without a new one. */}}
 ---
-apiVersion: batch/v1
-kind: Job
+apiVersion: apps/v1
+kind: Deployment
 metadata:
-  {{- include "quorate.metadata" (list . "-guard") | nindent 2 }}
-  annotations:
-    {{- toYaml $hook | nindent 4 }}
-    # Before the hooks that change Secrets and the size.
-    helm.sh/hook-weight: "-2"
-    helm.sh/hook-output-log-policy: hook-failed
+  {{- include "quorate.metadata" (list . "-rollout") | nindent 2 }}
 spec:
-  {{- include "quorate.rolloutJob" (list . "guard") | nindent 2 }}
+  replicas: 1
+  strategy: {type: Recreate}
+  # No deadline: it is unready for as long as the rollout takes.
+  progressDeadlineSeconds: 2147483647
+  selector:
+    matchLabels:
+      {{- include "quorate.instanceLabels" . | nindent 6 }}
+      app.kubernetes.io/component: rollout
+  template:
+    {{- include "quorate.jobPod" (list . "rollout" (print $name "-rollout")) | nindent 4 }}
+      terminationGracePeriodSeconds: 1
+      containers:
+        - name: rollout
+          {{- include "quorate.jobContainer" . | nindent 10 }}
+          command: [quoratectl, cluster, rollout, run]
+          args: [{{ quote $name }}, {{ quote .Values.replicaCount }}]
+          # Helm's --wait ignores a StatefulSet with OnDelete, so it waits for this pod instead.
+          # These variables make sure that the pod is new, and so unready, after each change.
+          env:
+            - {name: POD_CHECKSUM, value: {{ include "quorate.checksum" . | quote }}}
+            - {name: READ_REPLICAS, value: {{ quote .Values.readReplicas }}}
+          readinessProbe:
+            exec:
+              command: [quoratectl, cluster, rollout, status, {{ quote $name }}, --timeout=0s]
+            periodSeconds: 2
+            timeoutSeconds: 10
+            failureThreshold: 1
 {{- end }}
 
 {{- if and .Values.rollout.repair .Values.persistence.enabled }}
-{{- include "quorate.rolloutAccount" (list . "-repair" (list "get" "delete") dict) }}
+{{- include "quorate.rolloutAccount" (list . "-repair") }}
 {{- /*
 Not a hook: with --wait, as in Flux and Argo CD, that would run only once the pods are ready. A new
 name starts a new Job. In Argo CD, the revision is always 1.
 */}}
-{{- $spec := include "quorate.rolloutJob" (list . "repair") }}
+{{- $spec := include "quorate.repairJob" . }}
 {{- $id := print .Release.Revision (include "quorate.checksum" .) $spec | sha256sum | trunc 8 }}
 ---
 apiVersion: batch/v1

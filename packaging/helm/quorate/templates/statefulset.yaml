@@ -12,10 +12,17 @@ spec:
   serviceName: "{{ $name }}{{ $suffix }}-headless"
   # With OrderedReady, the first pod would wait for a quorum, and the second for the first.
   podManagementPolicy: Parallel
+  {{- /* The Deployment in rollout.yaml replaces the pods, because Kubernetes ignores the quorum. */}}
+  {{- $type := .Values.rollout.guard | ternary "OnDelete" .Values.updateStrategy.type }}
   updateStrategy:
-    type: {{ .Values.updateStrategy.type }}
-    # Kubernetes refuses OnDelete while this has its default.
-    rollingUpdate: {{ eq .Values.updateStrategy.type "OnDelete" | ternary "null" "{partition: 0}" }}
+    type: {{ $type }}
+    {{- /*
+    Kubernetes refuses OnDelete while rollingUpdate has its defaults. An upgrade removes them only if
+    the previous revision had this field and the new one omits it: server-side apply ignores null.
+    */}}
+    {{- if eq $type "RollingUpdate" }}
+    rollingUpdate: {partition: 0}
+    {{- end }}
   selector:
     matchLabels:
       {{- include "quorate.selector" . | nindent 6 }}

@@ -121,6 +121,14 @@ fn kubernetes_redeployment() {
     run("kubernetes-redeployment", &[&kubernetes, &helm]);
 }
 
+/// ROLLOUT-1, ROLLOUT-2, ROLLOUT-3
+#[test]
+fn helm_rollouts() {
+    let [kubernetes, helm] = needs([KUBERNETES, HELM]);
+    let servers = std::env::var_os("QUORATE_KUBERNETES").map_or(kubernetes, PathBuf::from);
+    run("helm-rollouts", &[&servers, &helm]);
+}
+
 #[test]
 fn kubernetes_migration() {
     run_kubernetes("kubernetes-migration");

@@ -265,7 +265,22 @@ fn all_jobs_are_small_and_have_a_deadline_and_annotations() {
 fn the_repair_job_outlives_its_pod() {
     let repair = render("rollout", "rollout.guard=false");
     assert_contains(&repair, &["\n  backoffLimit: 20\n"]);
-    assert_contains(&render("rollout", "rollout.repair=false"), &["\n  backoffLimit: 0\n"]);
+}
+
+#[test]
+fn kubernetes_replaces_pods_only_without_the_guard() {
+    for (values, strategy, has_deployment) in [
+        ("", "OnDelete", true),
+        ("persistence.enabled=false", "OnDelete", true),
+        ("updateStrategy.type=OnDelete", "OnDelete", false),
+        ("rollout.guard=false", "RollingUpdate", false),
+    ] {
+        let values = format!("--set=preview=true,readReplicas=1,{values}");
+        let objects = helm(&["template", CHART, &values]).success();
+        let strategy = format!("updateStrategy:\n    type: {strategy}\n");
+        assert_eq!(objects.matches(&strategy).count(), 2, "{objects}");
+        assert_eq!(objects.contains("kind: Deployment"), has_deployment, "{objects}");
+    }
 }
 
 #[test]

@@ -65,12 +65,17 @@ fn an_upgrade_stops_no_healthy_pod_while_one_is_down() {
     node.run("kubectl set image pod/quorate-0 quorate=localhost/missing:1");
     node.retry("kubectl wait --for=condition=Ready=false pod/quorate-0");
     let before = release.pods();
-    let error = release.fail_upgrade(&format!("{TYPO} --set=jobs.timeout=3s"));
-    assert_says(&error, "quorate-0 is not ready");
+    node.run(&format!("helm upgrade quorate {CHART} --reuse-values {TYPO}"));
+    node.retry("kubectl logs quorate-0 | grep 8Gigs");
+    node.retry("kubectl logs deployment/quorate-rollout | grep 'quorate-0 is not ready'");
     node.try_run("helm test quorate").failure();
-    // Flux does this after a failed upgrade. It changes no pod, so it is not held back.
-    node.run("helm rollback quorate 1");
+    assert_eq!(release.pods()[1..], before[1..]);
+    // Flux does this after a failed upgrade.
+    node.run("helm rollback quorate 1 --wait");
+    assert_eq!(release.pods()[1..], before[1..]);
 
+    node.run("kubectl set image pod/quorate-0 quorate=localhost/missing:1");
+    node.retry("kubectl wait --for=condition=Ready=false pod/quorate-0");
     release.upgrade("--set=podAnnotations.repaired=once,updateStrategy.type=OnDelete");
     release.wait_for_voters(3);
     assert_eq!(release.pods()[1..], before[1..]);

@@ -1,4 +1,4 @@
-//! The requests of a Job to the Kubernetes API server, with the service account of its pod.
+//! Requests to the Kubernetes API server, with the service account of this pod.
 //!
 //! Each request names one object, so that a Role can restrict it to one release.
 
@@ -13,6 +13,16 @@ use super::pods::Pod;
 
 const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A `StatefulSet` whose controller has seen its latest change.
+pub(super) struct StatefulSet {
+    pub name: String,
+    pub size: u64,
+    /// Kubernetes' name of the template that new pods get.
+    revision: String,
+    /// Whether all its pods are ready and have that template.
+    pub is_rolled_out: bool,
+}
 
 pub(super) struct KubeApi {
     client: Client,
@@ -37,24 +47,35 @@ impl KubeApi {
         })
     }
 
-    /// Returns the revision that new pods of a `StatefulSet` get, once its controller knows it.
-    pub(super) async fn update_revision(&self, set: &str) -> Result<String, Failure> {
-        let path = format!("apis/apps/v1/namespaces/{}/statefulsets/{set}", self.namespace);
+    /// Returns `None` if it does not exist. Fails until its controller has seen its latest change.
+    pub(super) async fn stateful_set(&self, name: &str) -> Result<Option<StatefulSet>, Failure> {
+        let path = format!("apis/apps/v1/namespaces/{}/statefulsets/{name}", self.namespace);
         let object = self.send(Method::GET, &path, String::new()).await?;
+        if object.is_null() {
+            return Ok(None);
+        }
         let status = &object["status"];
         let is_current = status["observedGeneration"] == object["metadata"]["generation"];
-        match status["updateRevision"].as_str() {
-            Some(revision) if is_current => Ok(revision.to_owned()),
-            _ => Err(Failure::error(format!("Kubernetes has not updated {set} yet"))),
+        match (status["updateRevision"].as_str(), object["spec"]["replicas"].as_u64()) {
+            (Some(revision), Some(size)) if is_current => {
+                let counts = ["replicas", "readyReplicas", "updatedReplicas"];
+                Ok(Some(StatefulSet {
+                    name: name.to_owned(),
+                    size,
+                    revision: revision.to_owned(),
+                    is_rolled_out: counts.iter().all(|count| status[count] == size),
+                }))
+            }
+            _ => Err(Failure::error(format!("Kubernetes has not updated {name} yet"))),
         }
     }
 
     /// Returns the first `count` pods of a `StatefulSet`, including missing ones.
-    pub(super) async fn pods(&self, set: &str, count: u32) -> Result<Vec<Pod>, Failure> {
+    pub(super) async fn pods(&self, set: &StatefulSet, count: u64) -> Result<Vec<Pod>, Failure> {
         let mut pods = Vec::new();
-        for name in (0..count).map(|ordinal| format!("{set}-{ordinal}")) {
+        for name in (0..count).map(|ordinal| format!("{}-{ordinal}", set.name)) {
             let object = self.send(Method::GET, &self.pod_path(&name), String::new()).await?;
-            pods.push(parse_pod(name, &object));
+            pods.push(parse_pod(name, &object, &set.revision));
         }
         Ok(pods)
     }
@@ -90,19 +111,21 @@ impl KubeApi {
     }
 }
 
-fn parse_pod(name: String, object: &Value) -> Pod {
+fn parse_pod(name: String, object: &Value, new_revision: &str) -> Pod {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let list = |path| object.pointer(path).and_then(Value::as_array).into_iter().flatten();
     let metadata = &object["metadata"];
     let is_ready = list("/status/conditions")
         .any(|condition| condition["type"] == "Ready" && condition["status"] == "True");
+    let is_terminating = !metadata["deletionTimestamp"].is_null();
+    let revision = metadata["labels"]["controller-revision-hash"].as_str();
     Pod {
         name,
         uid: text(&metadata["uid"]),
         resource_version: text(&metadata["resourceVersion"]),
-        checksum: text(&metadata["annotations"]["quorate/checksum"]),
-        revision: text(&metadata["labels"]["controller-revision-hash"]),
-        is_ready: is_ready && metadata["deletionTimestamp"].is_null(),
+        is_outdated: revision.is_some_and(|revision| revision != new_revision),
+        is_ready: is_ready && !is_terminating,
+        is_terminating,
         has_persistent_volume: list("/spec/volumes")
             .any(|volume| volume["name"] == "data" && volume["persistentVolumeClaim"].is_object()),
     }

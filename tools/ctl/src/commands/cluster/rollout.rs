@@ -1,4 +1,4 @@
-//! The commands of the Helm chart's Jobs around a rollout. [`super::pods`] decides.
+//! The commands with which the Helm chart replaces pods. [`super::pods`] decides.
 //!
 //! They ask only Kubernetes, so they need neither a quorum nor a login.
 
@@ -8,70 +8,118 @@ use quorate_client::cli::failure::Failure;
 use quorate_client::cli::note;
 use quorate_proto::duration;
 
-use super::kube_api::KubeApi;
-use super::pods::{Repair, find_conflict};
+use super::kube_api::{KubeApi, StatefulSet};
+use super::pods::{Pod, Repair, Role, Step, next_step};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Guard or repair a rollout (used by the Helm chart's Jobs).
+/// Replace the pods of a Helm release (used by the chart).
 #[derive(clap::Subcommand)]
 pub(crate) enum Rollout {
-    /// Wait until a rollout can proceed without stopping a ready pod while another is down.
-    Guard {
-        #[command(flatten)]
-        target: Target,
-        /// The checksum of the new pod template.
-        #[arg(long)]
-        checksum: String,
+    /// Keep replacing outdated pods, one at a time, while the quorum allows it.
+    Run(Target),
+    /// Wait until all pods are ready and up to date.
+    Status {
+        /// StatefulSet name.
+        name: String,
+        /// How long to wait.
+        #[arg(long, default_value = "5m", value_parser = duration::parse)]
+        timeout: Duration,
     },
     /// Delete the unready pods that have an outdated template and a persistent volume.
-    Repair(Target),
+    Repair {
+        #[command(flatten)]
+        target: Target,
+        /// How long to wait.
+        #[arg(long, value_parser = duration::parse)]
+        timeout: Duration,
+    },
 }
 
 #[derive(clap::Args)]
 pub(crate) struct Target {
     /// StatefulSet name.
     name: String,
-    /// New number of pods.
-    size: u32,
-    /// How long to wait.
-    #[arg(long, value_parser = duration::parse)]
-    timeout: Duration,
+    /// Number of voters.
+    size: u64,
 }
 
 impl Rollout {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let api = KubeApi::in_cluster()?;
         match self {
-            Self::Guard { target, checksum } => {
-                retry(target.timeout, async || guard(&api, &target, &checksum).await).await
+            Self::Run(target) => loop {
+                retry(Duration::MAX, async || advance(&api, &target).await).await?;
+                tokio::time::sleep(POLL_INTERVAL).await;
+            },
+            Self::Status { name, timeout } => {
+                retry(timeout, async || check_rolled_out(&api, &name).await).await
             }
-            Self::Repair(target) => {
+            Self::Repair { target, timeout } => {
                 let mut state = Repair::default();
-                retry(target.timeout, async || repair(&api, &target, &mut state).await).await
+                retry(timeout, async || repair(&api, &target, &mut state).await).await
             }
         }
     }
 }
 
-async fn guard(api: &KubeApi, target: &Target, checksum: &str) -> Result<(), Failure> {
-    let pods = api.pods(&target.name, target.size).await?;
-    let Some((unready, stopped)) = find_conflict(&pods, checksum) else {
-        return Ok(());
+async fn voters(api: &KubeApi, name: &str) -> Result<StatefulSet, Failure> {
+    let set = api.stateful_set(name).await?;
+    set.ok_or_else(|| Failure::error(format!("StatefulSet {name} does not exist")))
+}
+
+async fn replicas(api: &KubeApi, name: &str) -> Result<Option<StatefulSet>, Failure> {
+    api.stateful_set(&format!("{name}-replica")).await
+}
+
+async fn check_rolled_out(api: &KubeApi, name: &str) -> Result<(), Failure> {
+    let sets = [Some(voters(api, name).await?), replicas(api, name).await?];
+    match sets.into_iter().flatten().find(|set| !set.is_rolled_out) {
+        Some(set) => Err(Failure::error(format!(
+            "{} has pods that are unready or outdated: see `kubectl logs deployment/{name}-rollout`",
+            set.name
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Replaces at most one pod. The error says what the rollout waits for.
+async fn advance(api: &KubeApi, target: &Target) -> Result<(), Failure> {
+    let set = voters(api, &target.name).await?;
+    // The chart's size counts: after `kubectl scale`, the missing pods are still voters.
+    if !set.is_rolled_out || set.size != target.size {
+        replace_next(api, &api.pods(&set, target.size).await?, Role::Voter).await?;
+    }
+    match replicas(api, &target.name).await? {
+        Some(set) if !set.is_rolled_out => {
+            replace_next(api, &api.pods(&set, set.size).await?, Role::Replica).await
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Succeeds only if all these pods are ready and up to date.
+async fn replace_next(api: &KubeApi, pods: &[Pod], role: Role) -> Result<(), Failure> {
+    let reason = match next_step(pods, role) {
+        Step::Done => return Ok(()),
+        Step::Replace(pod) => {
+            api.delete(pod).await?;
+            format!("deleted {}, which was outdated", pod.name)
+        }
+        Step::WaitFor(pod) => format!("{} is not ready", pod.name),
+        Step::WaitForQuorum => "too few pods are ready for a quorum: check their logs".to_owned(),
+        Step::Keep(pod) => format!(
+            "{} is outdated, but has no persistent volume, and the cluster would not survive the \
+             loss of its data. Raise replicaCount to 3, and the rollout continues",
+            pod.name
+        ),
     };
-    let unready = &unready.name;
-    let stopped = &stopped.name;
-    Err(Failure::error(format!(
-        "{unready} is not ready, and the rollout would also stop {stopped}. Repair {unready} \
-         first. If this upgrade is the repair, set updateStrategy.type=OnDelete to replace only \
-         unready pods, and set it back to RollingUpdate afterwards"
-    )))
+    Err(Failure::error(reason))
 }
 
 async fn repair(api: &KubeApi, target: &Target, state: &mut Repair) -> Result<(), Failure> {
-    let revision = api.update_revision(&target.name).await?;
-    let pods = api.pods(&target.name, target.size).await?;
-    let Some(broken) = state.observe(pods, &revision) else {
+    let pods = api.pods(&voters(api, &target.name).await?, target.size).await?;
+    let Some(broken) = state.observe(pods) else {
         return Ok(());
     };
     if broken.is_empty() {
