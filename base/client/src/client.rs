@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use quorate_net::tls::{CertificateFile, client_certificates};
+use quorate_net::tls::CertificateFile;
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::{Reason, Unary};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -110,8 +110,13 @@ impl Client {
 
     /// Describes the files of [`Settings::cacert`] and [`Settings::cert`].
     pub fn certificates(&self) -> Vec<CertificateFile> {
-        let Settings { cacert, cert, .. } = self.settings();
-        client_certificates(cacert.as_deref(), cert.as_deref())
+        self.links.transport.certificates()
+    }
+
+    /// Warnings about certificates that etcd accepts and Quorate cannot verify: in those files, and
+    /// in the chain of the server that it last connected to. `None` if it does not use TLS.
+    pub fn unsupported_certificates(&self) -> Option<Vec<String>> {
+        self.links.transport.unsupported_certificates()
     }
 
     /// Sends a request that is safe to repeat.

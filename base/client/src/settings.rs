@@ -4,6 +4,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_net::tls::ClientTls;
+
 use crate::error::Error;
 
 /// All settings of a client. [`Builder`](crate::Builder) sets the usual ones.
@@ -37,6 +39,10 @@ pub struct Settings {
     pub cert: Option<PathBuf>,
     /// The file of its private key.
     pub key: Option<PathBuf>,
+    /// The contents of these three files, in [`Client::settings`](crate::Client::settings). A
+    /// client that is created from a copy of those uses them, unless it names other files. With
+    /// `None`, it reads the files.
+    pub loaded_tls: Option<Arc<ClientTls>>,
     /// Use TLS for endpoints without a scheme. Each of the three files implies it.
     pub tls_by_default: bool,
     /// The name that the servers' certificates must have, instead of the host of the endpoint.
@@ -82,6 +88,7 @@ impl Default for Settings {
             cacert: None,
             cert: None,
             key: None,
+            loaded_tls: None,
             tls_by_default: false,
             server_name: None,
             insecure_skip_tls_verify: false,

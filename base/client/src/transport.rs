@@ -2,7 +2,7 @@
 
 use std::future::ready;
 use std::io;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,10 +10,10 @@ use http_body_util::BodyExt as _;
 use hyper::client::conn::http1;
 use hyper::header::HOST;
 use hyper_util::rt::TokioIo;
-use quorate_net::tls::{TlsError, authority_error, client_config};
+use quorate_net::tls::{CertificateFile, ClientFiles, ClientTls, TlsError, certificate_error};
 use quorate_net::{Url, UrlError};
 use quorate_proto::Reason;
-use rustls::pki_types::ServerName;
+use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{CertificateError, ClientConfig};
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
@@ -36,6 +36,8 @@ pub(crate) struct Transport {
     tls: Option<Arc<ClientConfig>>,
     /// Whether endpoints without a scheme use TLS.
     tls_by_default: bool,
+    /// The certificates that a server has presented in the latest handshake.
+    server_chain: Mutex<Vec<CertificateDer<'static>>>,
 }
 
 /// An HTTP/2 connection. It never reconnects: the caller decides what a broken connection means.
@@ -80,19 +82,56 @@ impl Transport {
         if settings.cert.is_some() != settings.key.is_some() {
             return Err(invalid("`cert` and `key` must both be set"));
         }
-        let cacert = settings.cacert.as_deref();
-        let identity = settings.cert.as_deref().zip(settings.key.as_deref());
-        let tls_by_default = cacert.is_some() || identity.is_some() || settings.tls_by_default;
+        let files = tls_files(&settings);
+        settings.loaded_tls.take_if(|tls| *tls.files() != files);
+        let has_files = files.cacert.is_some() || files.identity.is_some();
+        let tls_by_default = has_files || settings.tls_by_default;
         let is_secure = |endpoint: &String| {
             parse(endpoint, tls_by_default).is_ok_and(|url| url.scheme.is_secure())
         };
-        let tls = if settings.endpoints.iter().any(is_secure) {
-            let config = client_config(cacert, identity, settings.insecure_skip_tls_verify);
-            Some(Arc::new(config.map_err(tls_error)?))
-        } else {
-            None
+        if settings.loaded_tls.is_none() && settings.endpoints.iter().any(is_secure) {
+            settings.loaded_tls = Some(Arc::new(ClientTls::load(files).map_err(tls_error)?));
+        }
+        let tls = settings.loaded_tls.as_ref().map(|tls| tls.config());
+        Ok(Self { settings, tls, tls_by_default, server_chain: Mutex::default() })
+    }
+
+    /// Describes the files of the CA and the certificate. Without TLS, it has to read them now, and
+    /// omits invalid ones.
+    pub(crate) fn certificates(&self) -> Vec<CertificateFile> {
+        if let Some(tls) = &self.settings.loaded_tls {
+            return tls.certificates();
+        }
+        let mut files = tls_files(&self.settings);
+        // The authorities of the system are not described.
+        files.skip_verify = files.cacert.is_none();
+        ClientTls::load(files).map(|tls| tls.certificates()).unwrap_or_default()
+    }
+
+    /// See [`Client::unsupported_certificates`](crate::Client::unsupported_certificates).
+    pub(crate) fn unsupported_certificates(&self) -> Option<Vec<String>> {
+        Some(self.settings.loaded_tls.as_ref()?.unsupported(&self.server_chain()))
+    }
+
+    fn server_chain(&self) -> MutexGuard<'_, Vec<CertificateDer<'static>>> {
+        self.server_chain.lock().expect("nothing panics with this lock")
+    }
+
+    /// Adds what may have made the server end a new TLS connection. Its alert has no cause, and
+    /// with TLS 1.3 it arrives only after the handshake.
+    fn explain_close(&self, error: io::Error) -> io::Error {
+        if self.settings.cert.is_none() {
+            return refused(
+                "the server closed the connection: if it requires a client certificate, use `cert` \
+                 and `key`",
+            );
+        }
+        let warnings = self.unsupported_certificates().unwrap_or_default();
+        let advice = match warnings.first() {
+            Some(warning) => &format!("it may have refused the client certificate: {warning}"),
+            None => "if the server has refused the client certificate, its log names the cause",
         };
-        Ok(Self { settings, tls, tls_by_default })
+        io::Error::new(error.kind(), format!("{error}: {advice}"))
     }
 
     /// Connects and waits for the server's first bytes: the kernel also accepts connections for a
@@ -123,16 +162,12 @@ impl Transport {
             .keep_alive_timeout(self.settings.keepalive_timeout);
         let channel = endpoint.connect_with_connector(once).await;
         let channel = channel.map_err(io::Error::other)?;
-        let lacks_certificate = is_secure && self.settings.cert.is_none();
         match first_bytes.await {
             Ok(false) => Ok(Socket { channel, alive }),
             Ok(true) => {
                 Err(refused("the server requires TLS for gRPC: use an https URL and `cacert`"))
             }
-            Err(_) if lacks_certificate => Err(refused(
-                "the server closed the connection: if it requires a client certificate, use `cert` \
-                 and `key`",
-            )),
+            Err(_) if is_secure => Err(self.explain_close(io::ErrorKind::ConnectionReset.into())),
             Err(_) => Err(io::ErrorKind::ConnectionReset.into()),
         }
     }
@@ -183,7 +218,14 @@ impl Transport {
         let name = self.server_name(url).to_owned();
         let name = ServerName::try_from(name).map_err(io::Error::other)?;
         let stream = TlsConnector::from(config).connect(name, stream).await;
-        Ok(Either::Right(stream.map_err(explain)?))
+        let stream = match stream {
+            Err(error) if self.settings.cert.is_some() && is_alert(&error) => {
+                return Err(self.explain_close(error));
+            }
+            result => result.map_err(explain)?,
+        };
+        *self.server_chain() = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+        Ok(Either::Right(stream))
     }
 
     /// The name that the certificate of the server at `url` must have.
@@ -212,6 +254,19 @@ fn parse(endpoint: &str, tls_by_default: bool) -> Result<Url, UrlError> {
     })
 }
 
+fn tls_files(settings: &Settings) -> ClientFiles {
+    ClientFiles {
+        cacert: settings.cacert.clone(),
+        identity: settings.cert.clone().zip(settings.key.clone()),
+        skip_verify: settings.insecure_skip_tls_verify,
+    }
+}
+
+fn is_alert(error: &io::Error) -> bool {
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+    matches!(cause, Some(rustls::Error::AlertReceived(_)))
+}
+
 fn invalid(text: impl Into<String>) -> Error {
     Error::new(ErrorKind::InvalidSettings, None, text)
 }
@@ -238,8 +293,8 @@ fn refused(text: &str) -> io::Error {
 
 /// Replaces errors of the handshake that a wrong URL or a missing setting causes.
 fn explain(error: io::Error) -> io::Error {
-    if let Some(text) = authority_error(&error) {
-        return refused(text);
+    if let Some(text) = certificate_error(&error) {
+        return refused(&text);
     }
     let cause = error.get_ref();
     let cause = cause.and_then(|cause| cause.downcast_ref::<rustls::Error>());
@@ -330,6 +385,21 @@ mod tests {
         let result = transport(&[&address]).connect(&address).await;
         let error = result.map(drop).unwrap_err().to_string();
         assert!(error.contains("`cacert`"), "{error}");
+    }
+
+    #[test]
+    fn a_copy_of_the_settings_shares_the_files_unless_it_names_others() {
+        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../testdata/certificates");
+        let mut settings = transport(&["a:1"]).settings;
+        settings.cacert = Some(format!("{folder}/rsa-2048.crt").into());
+        let first = Transport::new(settings).unwrap();
+        let second = Transport::new(first.settings.clone()).unwrap();
+        assert!(Arc::ptr_eq(first.tls.as_ref().unwrap(), second.tls.as_ref().unwrap()));
+        assert_eq!(second.unsupported_certificates(), Some(Vec::new()));
+
+        let cacert = Some(format!("{folder}/rsa-1024-root.crt").into());
+        let third = Transport::new(Settings { cacert, ..first.settings }).unwrap();
+        assert_eq!(third.unsupported_certificates().unwrap().len(), 1);
     }
 
     #[test]

@@ -12,12 +12,17 @@
 mod address;
 mod authority;
 mod certificate;
+mod chain;
 mod client;
 mod endpoint;
 mod error;
 mod files;
+#[cfg(test)]
+mod fixtures;
 mod handshake;
 mod issue;
+mod key;
+mod pem;
 mod reloader;
 mod revocation;
 mod secret;
@@ -26,6 +31,7 @@ mod settings;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod unsupported;
 mod verify;
 
 use std::io;
@@ -39,15 +45,17 @@ use socket2::SockRef;
 use tokio::net::TcpStream;
 
 pub use certificate::{ClientCertificate, fingerprint};
-pub use client::{client_certificates, client_config};
+pub use client::{ClientFiles, ClientTls};
 pub use error::TlsError;
 pub use files::CertificateFile;
 pub use handshake::peer_refusal;
 pub(crate) use handshake::{HandshakeError, TLS_TO_HTTP_PORT, detect_scheme};
 pub use issue::{Authority, Holder, write_new};
+pub use key::rsa_private_key;
+pub use pem::{Pem, PemError};
 pub use stream::{Socket, Stream};
 pub(crate) use stream::{has_proved_secret, split};
-pub use verify::authority_error;
+pub use verify::certificate_error;
 
 pub use settings::{SUITES, Settings, TlsVersion, Transport};
 
@@ -79,6 +87,15 @@ pub struct Secured;
 #[derive(Clone, Copy, Debug)]
 pub struct ProvedSecret;
 
+/// Warnings about certificates in a member's files that etcd accepts, and Quorate cannot verify.
+#[derive(Debug)]
+pub struct UnsupportedCertificates {
+    /// From the files for client URLs.
+    pub clients: Vec<String>,
+    /// From the files for peer URLs.
+    pub peers: Vec<String>,
+}
+
 /// A connection after its handshake.
 pub(crate) struct Accepted {
     pub(crate) stream: Stream,
@@ -91,12 +108,12 @@ impl Tls {
     ///
     /// # Errors
     /// [`TlsError`].
-    pub fn check(settings: &Settings) -> Result<(), TlsError> {
-        for (prefix, transport) in [("", &settings.clients), ("peer-", &settings.peers)] {
-            Endpoint::open(prefix, transport, settings, None)?;
-        }
+    pub fn check(settings: &Settings) -> Result<UnsupportedCertificates, TlsError> {
+        let clients = Endpoint::open("", &settings.clients, settings, None)?.unsupported();
+        let peers = Endpoint::open("peer-", &settings.peers, settings, None)?.unsupported();
         let secret_file = settings.join_secret_file.as_deref();
-        secret_file.map_or(Ok(()), JoinSecrets::check)
+        secret_file.map_or(Ok(()), JoinSecrets::check)?;
+        Ok(UnsupportedCertificates { clients, peers })
     }
 
     /// Reads the files that the settings name, and creates missing self-signed certificates for the

@@ -1,24 +1,30 @@
 //! JSON Web Tokens, compatible with etcd's. Any holder of the private key may create them.
 //!
 //! The claims are `username`, `revision` (the auth revision of the login) and `exp`.
+//!
+//! JWT-1: a member starts only with keys that can verify tokens, including those that it signs.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use aws_lc_rs::signature::{
-    ECDSA_P256_SHA256_FIXED_SIGNING, ECDSA_P384_SHA384_FIXED_SIGNING, EcdsaKeyPair,
-    EcdsaSigningAlgorithm,
+    ECDSA_P256_SHA256_FIXED, ECDSA_P256_SHA256_FIXED_SIGNING, ECDSA_P384_SHA384_FIXED,
+    ECDSA_P384_SHA384_FIXED_SIGNING, ED25519, EcdsaKeyPair, EcdsaSigningAlgorithm, Ed25519KeyPair,
+    KeyPair as _, ParsedPublicKey, RSA_PKCS1_2048_8192_SHA256, RsaKeyPair, VerificationAlgorithm,
 };
 use jsonwebtoken::{
     Algorithm, AlgorithmFamily, DecodingKey, EncodingKey, Header, Validation, decode, encode,
     get_current_timestamp,
 };
+use quorate_net::tls::{Pem, rsa_private_key};
 use rustls::pki_types::PrivateKeyDer;
-use rustls::pki_types::pem::PemObject as _;
 use serde_json::{Value, json};
 
 use crate::config::JwtKeys;
+
+/// Validity of the token with which the keys are tried, in seconds.
+const TRIAL_TTL_S: u64 = 3_600;
 
 /// A key file named in `--auth-token` cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -43,30 +49,38 @@ impl Jwt {
         // By default, the library accepts a token for another minute after it expires.
         validation.leeway = 0;
         validation.validate_aud = false;
-        let private = keys.private.as_ref().map(|file| read(file).map(|text| (file, text)));
-        let private = private.transpose()?;
-        let public = match (&keys.public, &private) {
+        let pair = keys.private.as_deref().map(|file| read(file, keys.method, key_pair));
+        let (private, derived) = pair.transpose()?.unzip();
+        let public = match (&keys.public, derived) {
             // HMAC has no public key: the same secret signs and verifies.
-            (Some(file), _) if !is_secret(keys.method) => {
-                public_key(keys.method, &read(file)?).map_err(|reason| key_error(file, reason))?
-            }
-            (_, Some((file, text))) => {
-                let derived = derive_public_key(keys.method, text);
-                derived.map_err(|reason| key_error(file, reason))?
-            }
+            (Some(file), _) if !is_secret(keys.method) => read(file, keys.method, public_key)?,
+            (_, Some(derived)) => derived,
             (_, None) => unreachable!("the flag needs one of them"),
         };
-        let private = private.map(|(file, text)| {
-            let key = private_key(keys.method, &text);
-            key.map_err(|reason| key_error(file, reason))
-        });
-        Ok(Self {
-            header: Header::new(keys.method),
-            private: private.transpose()?,
-            public,
-            validation,
-            ttl: keys.ttl,
-        })
+        let header = Header::new(keys.method);
+        let jwt = Self { header, private, public, validation, ttl: keys.ttl };
+        if let Some(file) = &keys.private {
+            jwt.try_keys(keys.public.as_deref()).map_err(|reason| key_error(file, reason))?;
+        }
+        Ok(jwt)
+    }
+
+    /// Signs and verifies one token (JWT-1).
+    fn try_keys(&self, public_file: Option<&Path>) -> KeyResult<()> {
+        let private = self.private.as_ref().expect("the flag names a private key");
+        let claims = json!({ "exp": get_current_timestamp() + TRIAL_TTL_S });
+        let token = encode(&self.header, &claims, private)
+            .map_err(|reason| format!("the key cannot sign tokens: {reason}"))?;
+        match (decode::<Value>(&token, &self.public, &self.validation), public_file) {
+            (Ok(_), _) => Ok(()),
+            (Err(_), Some(file)) => Err(format!(
+                "the private key does not match the public key in {}: name both files of one \
+                 pair, or omit pub-key",
+                file.display()
+            )
+            .into()),
+            (Err(reason), None) => Err(format!("the key cannot verify tokens: {reason}").into()),
+        }
     }
 
     /// The method, and a fingerprint of the key. Even of a secret, that reveals less than a token.
@@ -102,8 +116,13 @@ fn is_secret(method: Algorithm) -> bool {
     AlgorithmFamily::Hmac.algorithms().contains(&method)
 }
 
-fn read(file: &Path) -> Result<Vec<u8>, KeyError> {
-    std::fs::read(file).map_err(|reason| key_error(file, reason))
+fn read<T>(
+    file: &Path,
+    method: Algorithm,
+    parse: fn(Algorithm, &[u8]) -> KeyResult<T>,
+) -> Result<T, KeyError> {
+    let bytes = std::fs::read(file).map_err(|reason| key_error(file, reason))?;
+    parse(method, &bytes).map_err(|reason| key_error(file, reason))
 }
 
 fn key_error(file: &Path, reason: impl ToString) -> KeyError {
@@ -112,41 +131,55 @@ fn key_error(file: &Path, reason: impl ToString) -> KeyError {
 
 type KeyResult<T> = Result<T, Box<dyn std::error::Error>>;
 
-fn private_key(method: Algorithm, text: &[u8]) -> KeyResult<EncodingKey> {
-    Ok(match method {
-        Algorithm::HS256 | Algorithm::HS384 | Algorithm::HS512 => EncodingKey::from_secret(text)?,
-        Algorithm::ES256 => ec_key(&ECDSA_P256_SHA256_FIXED_SIGNING, text)?,
-        Algorithm::ES384 => ec_key(&ECDSA_P384_SHA384_FIXED_SIGNING, text)?,
-        Algorithm::EdDSA => EncodingKey::from_ed_pem(text)?,
-        _ => EncodingKey::from_rsa_pem(text)?,
-    })
-}
-
-/// Reads a PKCS #8 key, or a SEC 1 key after an `EC PARAMETERS` block, as `openssl ecparam -genkey`
-/// writes it.
-fn ec_key(curve: &'static EcdsaSigningAlgorithm, text: &[u8]) -> KeyResult<EncodingKey> {
-    let key = PrivateKeyDer::from_pem_slice(text)?;
-    let pair = EcdsaKeyPair::from_private_key_der(curve, key.secret_der())
-        .map_err(|reason| format!("not a private key for the signing method's curve: {reason}"))?;
-    Ok(EncodingKey::from_ec_der(pair.to_pkcs8v1()?.as_ref()))
-}
-
-fn public_key(method: Algorithm, text: &[u8]) -> KeyResult<DecodingKey> {
-    Ok(match method {
-        Algorithm::HS256 | Algorithm::HS384 | Algorithm::HS512 => DecodingKey::from_secret(text)?,
-        Algorithm::ES256 | Algorithm::ES384 => DecodingKey::from_ec_pem(text)?,
-        Algorithm::EdDSA => DecodingKey::from_ed_pem(text)?,
-        _ => DecodingKey::from_rsa_pem(text)?,
-    })
-}
-
-/// The public part of a private key.
-fn derive_public_key(method: Algorithm, text: &[u8]) -> KeyResult<DecodingKey> {
+/// Reads a private key, and derives its public key. As in etcd, all bytes of a secret count.
+fn key_pair(method: Algorithm, file: &[u8]) -> KeyResult<(EncodingKey, DecodingKey)> {
     if is_secret(method) {
-        return public_key(method, text);
+        return Ok((EncodingKey::from_secret(file)?, DecodingKey::from_secret(file)?));
     }
-    let pair = rcgen::KeyPair::try_from(&PrivateKeyDer::from_pem_slice(text)?)?;
-    public_key(method, pair.public_key_pem().as_bytes())
+    let key = Pem::parse(file).private_key()?;
+    let pair = match method {
+        Algorithm::ES256 => ec_pair(&ECDSA_P256_SHA256_FIXED_SIGNING, &key),
+        Algorithm::ES384 => ec_pair(&ECDSA_P384_SHA384_FIXED_SIGNING, &key),
+        Algorithm::EdDSA => ed_pair(&key),
+        _ => rsa_pair(&key),
+    };
+    pair.map_err(|reason| format!("not a private key for sign-method={method:?}: {reason}").into())
+}
+
+fn ec_pair(
+    curve: &'static EcdsaSigningAlgorithm,
+    key: &PrivateKeyDer<'_>,
+) -> KeyResult<(EncodingKey, DecodingKey)> {
+    let pair = EcdsaKeyPair::from_private_key_der(curve, key.secret_der())?;
+    let private = EncodingKey::from_ec_der(pair.to_pkcs8v1()?.as_ref());
+    Ok((private, DecodingKey::from_ec_der(pair.public_key().as_ref())))
+}
+
+fn ed_pair(key: &PrivateKeyDer<'_>) -> KeyResult<(EncodingKey, DecodingKey)> {
+    let pair = Ed25519KeyPair::from_pkcs8(key.secret_der())?;
+    let private = EncodingKey::from_ed_der(key.secret_der());
+    Ok((private, DecodingKey::from_ed_der(pair.public_key().as_ref())))
+}
+
+fn rsa_pair(key: &PrivateKeyDer<'_>) -> KeyResult<(EncodingKey, DecodingKey)> {
+    let der = rsa_private_key(key).ok_or("it is not an RSA key")?;
+    let pair = RsaKeyPair::from_der(der)?;
+    Ok((EncodingKey::from_rsa_der(der), DecodingKey::from_rsa_der(pair.public_key().as_ref())))
+}
+
+/// Reads a public key or a certificate.
+fn public_key(method: Algorithm, file: &[u8]) -> KeyResult<DecodingKey> {
+    let key = Pem::parse(file).public_key()?;
+    let (algorithm, public): (&'static dyn VerificationAlgorithm, _) = match method {
+        Algorithm::ES256 => (&ECDSA_P256_SHA256_FIXED, DecodingKey::from_ec_der(&key)),
+        Algorithm::ES384 => (&ECDSA_P384_SHA384_FIXED, DecodingKey::from_ec_der(&key)),
+        Algorithm::EdDSA => (&ED25519, DecodingKey::from_ed_der(&key)),
+        _ => (&RSA_PKCS1_2048_8192_SHA256, DecodingKey::from_rsa_der(&key)),
+    };
+    // Without a private key, there is no token to try it with (JWT-1).
+    ParsedPublicKey::new(algorithm, &key)
+        .map_err(|reason| format!("not a public key for sign-method={method:?}: {reason}"))?;
+    Ok(public)
 }
 
 #[cfg(test)]
@@ -202,5 +235,78 @@ qfhZ/dvLRewBkUVx0VC7LD3icc1Eewh02w==
         assert_eq!(maker.user(&hmac_token), None);
         let missing = Jwt::load(&keys(es, Some(public), Some(directory.path().join("none")), 60));
         assert!(missing.err().unwrap().to_string().starts_with("--auth-token: "));
+    }
+
+    /// A file that OpenSSL has created.
+    fn fixture(name: &str) -> String {
+        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../testdata/certificates");
+        std::fs::read_to_string(folder.join(name)).expect("the file is in the repository")
+    }
+
+    /// Loads files with these texts. An empty text means no file.
+    fn load(method: Algorithm, private: &str, public: &str) -> Result<Jwt, KeyError> {
+        let directory = tempfile::tempdir().expect("a directory");
+        let [private, public] = [("private", private), ("public", public)].map(|(name, text)| {
+            let path = directory.path().join(name);
+            std::fs::write(&path, text).expect("a file");
+            (!text.is_empty()).then_some(path)
+        });
+        Jwt::load(&JwtKeys { method, public, private, ttl: Duration::from_secs(600) })
+    }
+
+    /// A private and a public key.
+    fn generate(algorithm: &'static rcgen::SignatureAlgorithm) -> (String, String) {
+        let pair = rcgen::KeyPair::generate_for(algorithm).expect("a key");
+        (pair.serialize_pem(), pair.public_key_pem())
+    }
+
+    fn hand_edited(text: &str) -> String {
+        let text = text.trim_end().replace('\n', " \r\n");
+        format!("\u{feff}{}", text.replace("-----BEGIN", "-----begin"))
+    }
+
+    #[test]
+    fn either_key_works_alone_and_both_work_together() {
+        for (method, (private, public)) in [
+            (Algorithm::RS256, (fixture("rsa-2048.key"), fixture("rsa-2048.pub"))),
+            (Algorithm::RS384, (fixture("rsa-2048.key"), fixture("rsa-2048.crt"))),
+            (Algorithm::PS512, (fixture("rsa-2048-pkcs1.key"), fixture("rsa-2048-pkcs1.pub"))),
+            (Algorithm::ES256, (fixture("version-1.key"), fixture("version-1.crt"))),
+            (Algorithm::ES384, generate(&rcgen::PKCS_ECDSA_P384_SHA384)),
+            (Algorithm::EdDSA, generate(&rcgen::PKCS_ED25519)),
+        ] {
+            let signer = load(method, &private, "").unwrap();
+            let token = signer.make("al", 7).unwrap();
+            for jwt in [
+                load(method, "", &public).unwrap(),
+                load(method, &private, &public).unwrap(),
+                load(method, &hand_edited(&private), &hand_edited(&public)).unwrap(),
+            ] {
+                assert_eq!(jwt.user(&token), Some(("al".into(), 7)), "{method:?}");
+                assert_eq!(jwt.describe(), signer.describe(), "{method:?}");
+            }
+        }
+    }
+
+    /// JWT-1
+    #[test]
+    fn keys_that_would_refuse_every_token_stop_the_start() {
+        let (private, public) = generate(&rcgen::PKCS_ECDSA_P256_SHA256);
+        let (_, other) = generate(&rcgen::PKCS_ECDSA_P256_SHA256);
+        for (method, private, public, cause) in [
+            (Algorithm::ES256, &*private, &*other, "does not match the public key in /"),
+            (Algorithm::ES384, &private, "", "private: not a private key for sign-method=ES384"),
+            (Algorithm::RS256, &private, "", "private: not a private key for sign-method=RS256"),
+            (Algorithm::EdDSA, &private, "", "private: not a private key for sign-method=EdDSA"),
+            (Algorithm::ES384, "", &public, "public: not a public key for sign-method=ES384"),
+            (Algorithm::RS256, "", &public, "public: not a public key for sign-method=RS256"),
+            (Algorithm::EdDSA, "", &public, "public: not a public key for sign-method=EdDSA"),
+            (Algorithm::RS256, &fixture("rsa-1024.key"), "", "an RSA key of 1024 bits"),
+            (Algorithm::RS256, "", &fixture("rsa-1024.crt"), "an RSA key of 1024 bits"),
+            (Algorithm::ES256, &fixture("encrypted.key"), "", "is encrypted"),
+        ] {
+            let error = load(method, private, public).err().expect(cause).to_string();
+            assert!(error.contains(cause), "{error}");
+        }
     }
 }

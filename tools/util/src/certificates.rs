@@ -247,6 +247,20 @@ mod tests {
     }
 
     #[test]
+    fn members_get_the_certificate_of_a_hand_edited_authority_without_its_key() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path();
+        created(dir, &["ann"]).unwrap();
+        let certificate = fs::read_to_string(dir.join("ca.crt")).unwrap();
+        let key = fs::read_to_string(dir.join("ca.key")).unwrap();
+        let both = format!("\u{feff}{}{certificate}", key.trim_end()).replace('\n', " \r\n");
+        fs::write(dir.join("ca.crt"), &both).unwrap();
+        fs::write(dir.join("ca.key"), &both).unwrap();
+        created(dir, &["m1=10.0.0.1"]).unwrap();
+        assert_eq!(fs::read_to_string(dir.join("m1/etc/quorate/ca.crt")).unwrap(), certificate);
+    }
+
+    #[test]
     fn the_advice_copies_no_settings() {
         let advice = super::advice(Path::new("a/m1/etc"), &"m1=10.0.0.1".parse().unwrap());
         assert!(advice.starts_with("m1: copy a/m1/etc/quorate to /etc/ on 10.0.0.1."), "{advice}");

@@ -139,6 +139,7 @@ impl ConnectionFlags {
             cacert: self.cacert,
             cert: self.cert,
             key: self.key,
+            loaded_tls: None,
             tls_by_default: !self.insecure_transport,
             server_name: domain.map(|domain| domain.trim_end_matches('.').to_owned()),
             insecure_skip_tls_verify: self.insecure_skip_tls_verify,

@@ -8,13 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustls::client::verify_server_name;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
+use x509_parser::asn1_rs::Tag;
 use x509_parser::error::X509Error;
 use x509_parser::nom;
 use x509_parser::prelude::{
-    CertificateRevocationList, FromDer as _, GeneralName, X509Certificate, X509Name,
+    AttributeTypeAndValue, CertificateRevocationList, FromDer as _, GeneralName, X509Certificate,
+    X509Name,
 };
 
 /// The common name; the last one if there are several, as in Go. Empty if there is none.
@@ -23,8 +24,25 @@ pub(super) fn common_name(der: &CertificateDer<'_>) -> String {
         return String::new();
     };
     let last = certificate.subject().iter_common_name().last();
-    let name = last.and_then(|name| name.as_str().ok());
-    name.unwrap_or_default().to_owned()
+    last.and_then(attribute_text).unwrap_or_default()
+}
+
+/// Decodes the string types that Go 1.25 does, in the same way.
+fn attribute_text(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
+    let bytes = attribute.as_slice();
+    match attribute.attr_value().tag() {
+        // Latin-1.
+        Tag::T61String => Some(bytes.iter().copied().map(char::from).collect()),
+        // UCS-2, which may end with a zero.
+        Tag::BmpString => {
+            let (units, []) = bytes.as_chunks::<2>() else {
+                return None;
+            };
+            let units = units.strip_suffix(&[[0, 0]]).unwrap_or(units);
+            units.iter().map(|unit| char::from_u32(u16::from_be_bytes(*unit).into())).collect()
+        }
+        _ => attribute.as_str().ok().map(str::to_owned),
+    }
 }
 
 /// The hosts that a certificate is valid for.
@@ -146,21 +164,14 @@ fn comparable_name(name: &X509Name<'_>) -> Arc<[u8]> {
     attributes.join(&0).into()
 }
 
-/// The certificates in several revocation lists in PEM, or in one in DER.
-pub(super) fn revoked_ids(file: &[u8]) -> Result<Vec<CertificateId>, nom::Err<X509Error>> {
-    let in_pem: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(file).collect();
-    let lists = match in_pem {
-        Ok(lists) if !lists.is_empty() => lists,
-        _ => vec![CertificateRevocationListDer::from(file)],
-    };
+/// The certificates in a revocation list in DER.
+pub(super) fn revoked_ids(list: &[u8]) -> Result<Vec<CertificateId>, nom::Err<X509Error>> {
+    let (_, list) = CertificateRevocationList::from_der(list)?;
+    let issuer = comparable_name(list.issuer());
     let mut ids = Vec::new();
-    for list in &lists {
-        let (_, list) = CertificateRevocationList::from_der(list)?;
-        let issuer = comparable_name(list.issuer());
-        for revoked in list.iter_revoked_certificates() {
-            let serial = significant(revoked.raw_serial()).to_vec();
-            ids.push(CertificateId { issuer: issuer.clone(), serial });
-        }
+    for revoked in list.iter_revoked_certificates() {
+        let serial = significant(revoked.raw_serial()).to_vec();
+        ids.push(CertificateId { issuer: issuer.clone(), serial });
     }
     Ok(ids)
 }
@@ -197,6 +208,7 @@ pub fn fingerprint(content: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tls::{Pem, fixtures};
     use rcgen::{CertificateParams, DnType, DnValue, KeyPair, SerialNumber};
 
     fn certificate(names: &[&str], common_name: Option<&str>) -> CertificateDer<'static> {
@@ -229,6 +241,25 @@ mod tests {
         }
         assert_eq!(id(&der).unwrap().serial, [0x80, 1], "without a sign's zero");
         assert_eq!(common_name(&certificate(&["a"], None)), "");
+    }
+
+    #[test]
+    fn a_common_name_may_be_a_t61_or_bmp_string() {
+        for file in ["t61-name.pem", "bmp-name.pem"] {
+            let pem = Pem::parse(fixtures::text(file).as_bytes());
+            assert_eq!(common_name(&pem.certificates().unwrap()[0]), "zoë_1", "{file}");
+        }
+        for (bytes, expected) in [
+            (&b"\0a\0\0"[..], Some("a")),
+            (b"\0a\0\0\0b", Some("a\0b")),
+            (b"\0a\0", None),
+            (b"\0a\xd8\0", None),
+        ] {
+            let value = x509_parser::asn1_rs::Any::from_tag_and_data(Tag::BmpString, bytes);
+            let oid = x509_parser::oid_registry::OID_X509_COMMON_NAME;
+            let attribute = AttributeTypeAndValue::new(oid, value);
+            assert_eq!(attribute_text(&attribute).as_deref(), expected);
+        }
     }
 
     #[test]

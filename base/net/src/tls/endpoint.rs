@@ -177,6 +177,24 @@ impl Endpoint {
         identities.chain(authorities).flatten().collect()
     }
 
+    /// Warnings about the certificates in its files that webpki cannot verify (TLS-5).
+    pub(super) fn unsupported(&self) -> Vec<String> {
+        let state = self.state();
+        let mut warnings = Vec::new();
+        let mut trusted = Vec::new();
+        if let Some(authorities) = &state.authorities
+            && self.transport.trusted_ca_file.is_some()
+        {
+            trusted.extend(authorities.value().iter().map(|authority| &authority.certificate));
+            warnings.extend(authorities.first_file().unsupported_in_authorities(&trusted));
+        }
+        for identity in [&state.identity, &state.other_identity].into_iter().flatten() {
+            let chain = &identity.value().cert;
+            warnings.extend(identity.first_file().unsupported_in_chain(chain, &trusted));
+        }
+        warnings
+    }
+
     /// Why the newest contents of its files are not in use.
     pub(super) fn reload_errors(&self) -> Vec<String> {
         let state = self.state();

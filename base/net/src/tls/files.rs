@@ -15,12 +15,11 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use rustls::crypto::aws_lc_rs;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, TrustAnchor};
+use rustls::pki_types::{CertificateDer, TrustAnchor};
 use rustls::sign::CertifiedKey;
 
-use super::TlsError;
 use super::certificate::{self, CertificateId, Validity};
+use super::{Pem, TlsError, unsupported};
 
 /// A file that a flag names.
 #[derive(Clone, Debug)]
@@ -49,6 +48,22 @@ impl FlagFile {
         Some(self.describe(certificate::first_authority_expires_at(&certificates)?))
     }
 
+    /// Warnings about this file, which has a certificate with its chain.
+    pub(super) fn unsupported_in_chain(
+        &self,
+        chain: &[CertificateDer<'_>],
+        trusted: &[&CertificateDer<'_>],
+    ) -> Vec<String> {
+        let causes = unsupported::in_chain(chain, trusted).into_iter();
+        causes.map(|cause| format!("{}: {cause}", self.path.display())).collect()
+    }
+
+    /// Warnings about this file, which has these authorities.
+    pub(super) fn unsupported_in_authorities(&self, all: &[&CertificateDer<'_>]) -> Vec<String> {
+        let causes = all.iter().flat_map(|authority| unsupported::in_authority(authority));
+        causes.map(|cause| format!("{}: {cause}", self.path.display())).collect()
+    }
+
     fn describe(&self, expires_at_s: i64) -> CertificateFile {
         let Self { flag, path } = self.clone();
         CertificateFile { flag, path, expires_at_s }
@@ -63,6 +78,10 @@ impl FlagFile {
             ),
             _ => self.invalid(error),
         })
+    }
+
+    fn pem(&self) -> Result<Pem, TlsError> {
+        Ok(Pem::parse(&self.bytes()?))
     }
 
     pub(super) fn invalid(&self, reason: impl ToString) -> TlsError {
@@ -203,9 +222,16 @@ pub(super) fn identity(files: &[FlagFile]) -> Result<CertifiedKey, TlsError> {
     let [cert_file, key_file] = files else {
         unreachable!("a certificate and a key are two files")
     };
-    let chain = certificates(cert_file)?;
-    let key = PrivateKeyDer::from_pem_slice(&key_file.bytes()?)
-        .map_err(|_| key_file.invalid("no unencrypted PEM private key found"))?;
+    let mut pem = cert_file.pem()?;
+    let chain = pem.certificates().map_err(|error| cert_file.invalid(error))?;
+    if let Some(cause) = unsupported::in_leaf(&chain[0]).first() {
+        return Err(cert_file.invalid(cause));
+    }
+    // A pipe can be read only once.
+    if key_file.path != cert_file.path {
+        pem = key_file.pem()?;
+    }
+    let key = pem.private_key().map_err(|error| key_file.invalid(error))?;
     CertifiedKey::from_der(chain, key, &aws_lc_rs::default_provider()).map_err(|error| {
         if let rustls::Error::InvalidCertificate(reason) = &error {
             return cert_file.invalid(format!("the certificate cannot be used: {reason}"));
@@ -226,8 +252,9 @@ pub(super) fn identity(files: &[FlagFile]) -> Result<CertifiedKey, TlsError> {
 pub(super) fn authorities(files: &[FlagFile]) -> Result<Authorities, TlsError> {
     let mut all = Authorities::new();
     for file in files {
-        for certificate in certificates(file)? {
-            let invalid = |error| file.invalid(format!("invalid certificate: {error}"));
+        let certificates = file.pem()?.certificates().map_err(|error| file.invalid(error))?;
+        for (certificate, number) in certificates.into_iter().zip(1..) {
+            let invalid = |error| file.invalid(format!("certificate {number} is invalid: {error}"));
             all.push(Authority::new(certificate).map_err(invalid)?);
         }
     }
@@ -247,7 +274,7 @@ pub(super) struct Authority {
 }
 
 impl Authority {
-    fn new(certificate: CertificateDer<'static>) -> Result<Self, rustls::Error> {
+    pub(super) fn new(certificate: CertificateDer<'static>) -> Result<Self, rustls::Error> {
         let mut store = rustls::RootCertStore::empty();
         store.add(certificate.clone())?;
         Ok(Self {
@@ -258,13 +285,22 @@ impl Authority {
     }
 }
 
-/// Reads the authorities that the system trusts, without those that rustls does not support.
+/// Reads the authorities that the system trusts. Other programs share that file, so an entry that
+/// cannot be used is only logged.
 pub(super) fn system_authorities(files: &[FlagFile]) -> Result<Authorities, TlsError> {
     let mut all = Authorities::new();
     for file in files {
-        let bytes = file.bytes()?;
-        let certificates = CertificateDer::pem_slice_iter(&bytes).flatten();
-        all.extend(certificates.flat_map(Authority::new));
+        let pem = file.pem()?;
+        for certificate in pem.each_certificate() {
+            let certificate = certificate.map_err(|error| file.invalid(error));
+            match certificate.and_then(|der| Ok(Authority::new(der)?)) {
+                Ok(authority) => all.push(authority),
+                Err(error) => tracing::warn!(%error, "skipped an entry of the system CA bundle"),
+            }
+        }
+        if all.is_empty() {
+            pem.certificates().map_err(|error| file.invalid(error))?;
+        }
     }
     Ok(all)
 }
@@ -287,25 +323,14 @@ pub(super) fn system_file() -> Option<PathBuf> {
 pub(super) fn revoked(files: &[FlagFile]) -> Result<Revoked, TlsError> {
     let mut all = Revoked::new();
     for file in files {
-        let ids = certificate::revoked_ids(&file.bytes()?);
-        all.extend(ids.map_err(|error| {
-            file.invalid(format!("not a certificate revocation list: {error}"))
-        })?);
+        for list in file.pem()?.revocation_lists().map_err(|error| file.invalid(error))? {
+            all.extend(certificate::revoked_ids(list).map_err(|error| file.invalid(error))?);
+        }
     }
     Ok(all)
 }
 
 pub(super) type Revoked = std::collections::HashSet<CertificateId>;
-
-pub(super) fn certificates(file: &FlagFile) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let bytes = file.bytes()?;
-    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
-    match all {
-        Ok(all) if all.is_empty() => Err(file.invalid("no PEM certificate found")),
-        Ok(all) => Ok(all),
-        Err(error) => Err(file.invalid(format!("invalid PEM: {error}"))),
-    }
-}
 
 /// A file with certificates that this process presents or trusts.
 #[derive(Clone, Debug, Eq, PartialEq)]

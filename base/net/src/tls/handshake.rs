@@ -23,7 +23,9 @@ use super::authority::PROTOCOL;
 use super::endpoint::Endpoint;
 use super::secret::{JoinSecrets, SecretError};
 use super::stream::Socket;
-use super::{ClientCertificate, TlsError, address, authority_error, certificate};
+use super::unsupported::Unsupported;
+use super::verify::authority_error;
+use super::{ClientCertificate, TlsError, address, certificate, certificate_error};
 use crate::Scheme;
 use crate::limits::Role;
 use crate::protocol::TLS_HANDSHAKE;
@@ -95,7 +97,7 @@ impl From<TlsError> for HandshakeError {
 
 impl From<io::Error> for HandshakeError {
     fn from(error: io::Error) -> Self {
-        Self::Failed(authority_error(&error).map_or_else(|| error.to_string(), str::to_owned))
+        Self::Failed(certificate_error(&error).unwrap_or_else(|| error.to_string()))
     }
 }
 
@@ -130,6 +132,10 @@ fn refusal_cause(error: &io::Error) -> Option<&'static str> {
         rustls::Error::InvalidCertificate(ExpiredContext { .. } | NotValidYetContext { .. }) => {
             "its certificate has expired or is not valid yet: renew it, or correct the clock of \
              the queried member"
+        }
+        rustls::Error::InvalidCertificate(_) if Unsupported::of(error).is_some() => {
+            "its certificate has a feature that Quorate does not support: see the log of the \
+             queried member"
         }
         rustls::Error::InvalidCertificate(_) => {
             "its certificate is not accepted: check its host names and --peer-trusted-ca-file"

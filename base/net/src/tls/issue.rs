@@ -13,9 +13,10 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData as _,
 };
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::PrivateKeyDer;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
+
+use super::pem::{self, Pem};
 
 /// The error names the file, and is for the operator.
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
@@ -29,6 +30,7 @@ const AUTHORITY_DAYS: u32 = 3_650;
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     certificate: String,
+    key: String,
 }
 
 /// The subject of a certificate.
@@ -46,13 +48,11 @@ impl Authority {
     /// # Errors
     /// If a file is invalid, the two do not match, or the authority has expired.
     pub fn read(cert: &Path, key: &Path) -> Result<(Self, Option<String>)> {
-        let read = |file: &Path| fs::read_to_string(file).map_err(|error| named(file, error));
-        let certificate = read(cert)?;
-        let pair = read(key)?;
-        let pair = KeyPair::from_pem(&pair).map_err(|error| named(key, error))?;
-        let der = CertificateDer::from_pem_slice(certificate.as_bytes());
-        let der = der.map_err(|error| named(cert, error))?;
-        let (_, parsed) = X509Certificate::from_der(&der).map_err(|error| named(cert, error))?;
+        let chain = read_pem(cert)?.certificates().map_err(|error| named(cert, error))?;
+        let key_der = read_pem(key)?.private_key().map_err(|error| named(key, error))?;
+        let pair = KeyPair::try_from(&key_der).map_err(|error| named(key, error))?;
+        let der = &chain[0];
+        let (_, parsed) = X509Certificate::from_der(der).map_err(|error| named(cert, error))?;
         // With the wrong key, signing would succeed, but nobody could verify the certificates.
         if parsed.public_key().subject_public_key.data != pair.der_bytes() {
             return Err(named(key, format!("key does not match {}", cert.display())));
@@ -71,8 +71,10 @@ impl Authority {
                  then"
             )
         });
-        let issuer = Issuer::from_ca_cert_der(&der, pair).map_err(|error| named(cert, error))?;
-        Ok((Self { issuer, certificate }, warning))
+        let issuer = Issuer::from_ca_cert_der(der, pair).map_err(|error| named(cert, error))?;
+        // Members get this text, so it must not have a key that is in the same file.
+        let certificate = chain.iter().map(|der| pem::encode("CERTIFICATE", der)).collect();
+        Ok((Self { issuer, certificate, key: encode_key(&key_der) }, warning))
     }
 
     /// Creates an authority, and writes its files.
@@ -85,15 +87,21 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let pair = generate_key()?;
         let certificate = params.self_signed(&pair)?.pem();
-        write_new(key, 0o600, &pair.serialize_pem())?;
+        let key_text = pair.serialize_pem();
+        write_new(key, 0o600, &key_text)?;
         write_new(cert, 0o644, &certificate)?;
         let issuer = Issuer::new(params, pair);
-        Ok(Self { issuer, certificate })
+        Ok(Self { issuer, certificate, key: key_text })
     }
 
     /// Its own certificate, in PEM.
     pub fn certificate(&self) -> &str {
         &self.certificate
+    }
+
+    /// Its private key, in PEM.
+    pub fn key(&self) -> &str {
+        &self.key
     }
 
     /// Writes a certificate and its key.
@@ -128,6 +136,19 @@ impl Authority {
         write_new(key, 0o600, &pair.serialize_pem())?;
         write_new(cert, 0o644, &signed.pem())
     }
+}
+
+fn read_pem(file: &Path) -> Result<Pem> {
+    Ok(Pem::parse(&fs::read(file).map_err(|error| named(file, error))?))
+}
+
+fn encode_key(key: &PrivateKeyDer<'_>) -> String {
+    let label = match key {
+        PrivateKeyDer::Pkcs1(_) => "RSA PRIVATE KEY",
+        PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY",
+        _ => "PRIVATE KEY",
+    };
+    pem::encode(label, key.secret_der())
 }
 
 /// Every client supports P-256, and its handshakes are much faster than with rcgen's default.

@@ -242,8 +242,7 @@ async fn an_authority_is_trusted_only_while_it_is_valid() {
 /// TLS-3
 #[test]
 fn an_authority_expires_without_a_change_of_its_file() {
-    use rustls::pki_types::pem::PemObject as _;
-    use rustls::pki_types::{CertificateDer, UnixTime};
+    use rustls::pki_types::UnixTime;
     use rustls::server::danger::ClientCertVerifier as _;
 
     let ours = Authority::new("ours");
@@ -252,10 +251,10 @@ fn an_authority_expires_without_a_change_of_its_file() {
     let rules = verify::Rules::new(files::authorities(&[file]).unwrap().into());
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let verifier = verify::ClientVerifier::new(rules, &provider).unwrap();
-    let client = CertificateDer::from_pem_slice(ours.signed("ann", &[], 1).0.as_bytes()).unwrap();
+    let client = Pem::parse(ours.signed("ann", &[], 1).0.as_bytes()).certificates().unwrap();
     let verify_at = |seconds| {
         let now = UnixTime::since_unix_epoch(std::time::Duration::from_secs(seconds));
-        verifier.verify_client_cert(&client, &[], now).map(drop)
+        verifier.verify_client_cert(&client[0], &[], now).map(drop)
     };
     assert_eq!(verify_at(978_307_200), Ok(()));
     let expired = rustls::CertificateError::Expired;
@@ -354,6 +353,29 @@ async fn a_revocation_takes_effect_at_the_next_handshake() {
     assert_refused(&server, &client, "Revoked").await;
     ours.revoke(&[]);
     assert_eq!(handshake(&server, &client).await.0, Ok("m2".to_owned()));
+}
+
+/// CERTFILE-1, PEM-1
+#[tokio::test]
+async fn a_revoked_client_stays_refused_when_its_list_is_joined_or_truncated() {
+    let ours = Authority::new("ours");
+    let first = std::fs::read_to_string(Authority::new("other").revoke(&[7])).unwrap();
+    let file = ours.revoke(&[2]);
+    let second = std::fs::read_to_string(&file).unwrap();
+    let server =
+        member(Transport { crl_file: Some(file.clone()), ..ours.sign("m1", &["127.0.0.1"], 1) });
+    let client = member(ours.sign("m2", &["127.0.0.1"], 2));
+    for (text, errors) in [
+        (format!("{}{second}", first.trim_end()), 0),
+        (format!("{first}\u{feff}{second}"), 0),
+        (format!("{first}{}", &second[..8]), 1),
+        (format!("{first}{}", &second[..100]), 1),
+        (String::new(), 1),
+    ] {
+        std::fs::write(&file, text).unwrap();
+        assert_refused(&server, &client, "Revoked").await;
+        assert_eq!(server.reload_errors().len(), errors);
+    }
 }
 
 /// Returns the server's and the client's end of a new connection.
@@ -590,7 +612,31 @@ fn an_unsupported_certificate_is_not_blamed_on_its_key() {
     std::fs::write(ours.path("m1.key"), key.serialize_pem()).unwrap();
     let error = Tls::check(&settings(transport)).expect_err("refused").to_string();
     assert!(error.starts_with("--peer-cert-file: "), "{error}");
-    assert!(error.contains("CriticalExtension") && !error.contains("m1.key"), "{error}");
+    assert!(error.contains("critical extension 2.999.1") && !error.contains("m1.key"), "{error}");
+}
+
+/// TLS-5
+#[test]
+fn unsupported_certificates_of_a_member_are_named_at_its_start() {
+    let ours = Authority::new("ours");
+    for (name, cause) in [("rsa-1024", "RSA key of 1024 bits"), ("version-1", "version 1")] {
+        let transport = Transport {
+            cert_file: Some(fixtures::path(&format!("{name}.crt"))),
+            key_file: Some(fixtures::path(&format!("{name}.key"))),
+            ..Transport::default()
+        };
+        let error = Tls::check(&settings(transport)).unwrap_err().to_string();
+        assert!(error.starts_with("--peer-cert-file: ") && error.contains(cause), "{error}");
+    }
+    // The file may have other authorities that work, so this one does not stop the start.
+    let clients = Transport {
+        trusted_ca_file: Some(fixtures::path("rsa-1024-root.crt")),
+        ..ours.sign("m1", &["127.0.0.1"], 1)
+    };
+    let found = Tls::check(&Settings { clients, ..settings(ours.sign("m2", &[], 2)) }).unwrap();
+    let [warning] = &found.clients[..] else { panic!("{found:?}") };
+    assert!(warning.contains("rsa-1024-root.crt: ") && warning.contains("1024 bits"), "{warning}");
+    assert_eq!(found.peers, [""; 0]);
 }
 
 #[test]

@@ -11,15 +11,17 @@ use std::io;
 use std::sync::Arc;
 
 use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
-use rustls::client::{VerifierBuilderError, WebPkiServerVerifier};
+use rustls::client::{VerifierBuilderError, verify_server_name};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{CertificateError, DistinguishedName, Error, RootCertStore, SignatureScheme};
 
 use super::certificate;
-use super::files::{Authorities, Authority, Revoked};
+use super::chain::{Chain, Purpose};
+use super::files::{Authorities, Revoked};
+use super::unsupported::Unsupported;
 
 /// The rules for a certificate, in addition to its chain to an authority.
 #[derive(Debug)]
@@ -49,22 +51,19 @@ impl Rules {
     /// Verifies a chain with the authorities that are valid now (TLS-3).
     fn verify_chain(
         &self,
+        chain: &Chain<'_>,
         now: UnixTime,
-        verify: impl Fn(Arc<RootCertStore>) -> Result<(), Error>,
+        provider: &CryptoProvider,
     ) -> Result<(), Error> {
         let valid = self.authorities.iter();
-        let valid = roots(valid.filter(|authority| authority.validity.check(now).is_ok()));
-        // webpki cannot build a verifier without roots.
-        let result = if valid.is_empty() {
-            Err(CertificateError::UnknownIssuer.into())
-        } else {
-            verify(valid)
-        };
+        let valid: Vec<_> =
+            valid.filter(|authority| authority.validity.check(now).is_ok()).collect();
+        let result = chain.verify(&valid, now, provider);
         // Only for the error: would the chain be accepted at another time?
         result.map_err(|error| {
             let cause = self.authorities.iter().find_map(|authority| {
                 let cause = authority.validity.check(now).err()?;
-                verify(roots([authority])).is_ok().then_some(cause)
+                chain.verify(&[authority], now, provider).is_ok().then_some(cause)
             });
             cause.map_or(error, Error::from)
         })
@@ -97,13 +96,15 @@ impl Rules {
     }
 }
 
-fn roots<'a>(authorities: impl IntoIterator<Item = &'a Authority>) -> Arc<RootCertStore> {
-    let anchors = authorities.into_iter().map(|authority| authority.anchor.clone());
-    Arc::new(anchors.collect())
+/// Explains the error of a handshake that failed because of an unsupported certificate, or of an
+/// authority's validity period.
+pub fn certificate_error(error: &io::Error) -> Option<String> {
+    let unsupported = Unsupported::of(error).map(ToString::to_string);
+    unsupported.or(authority_error(error).map(str::to_owned))
 }
 
 /// Explains the error of a handshake that failed because of an authority's validity period.
-pub fn authority_error(error: &io::Error) -> Option<&'static str> {
+pub(super) fn authority_error(error: &io::Error) -> Option<&'static str> {
     // For the certificates that the other side presents, webpki uses the variants with a context.
     match error.get_ref()?.downcast_ref()? {
         Error::InvalidCertificate(CertificateError::Expired) => {
@@ -130,7 +131,10 @@ macro_rules! verify_signatures {
             signed: &rustls::DigitallySignedStruct,
         ) -> Result<rustls::client::danger::HandshakeSignatureValid, Error> {
             let algorithms = &self.provider.signature_verification_algorithms;
-            rustls::crypto::$name(message, cert, signed, algorithms)
+            rustls::crypto::$name(message, cert, signed, algorithms).map_err(|error| {
+                let cause = $crate::tls::unsupported::in_leaf(cert).into_iter().next();
+                cause.map_or(error, Error::from)
+            })
         }
     };
 }
@@ -152,7 +156,8 @@ impl ClientVerifier {
         rules: Rules,
         provider: &Arc<CryptoProvider>,
     ) -> Result<Arc<Self>, VerifierBuilderError> {
-        let roots = roots(rules.authorities.iter());
+        let anchors = rules.authorities.iter().map(|authority| authority.anchor.clone());
+        let roots = Arc::new(anchors.collect::<RootCertStore>());
         let chain = WebPkiClientVerifier::builder_with_provider(roots, provider.clone()).build()?;
         let provider = provider.clone();
         Ok(Arc::new(Self { chain, provider, rules }))
@@ -171,12 +176,8 @@ impl ClientCertVerifier for ClientVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         if !self.rules.is_trusted_itself(cert, now)? {
-            self.rules.verify_chain(now, |roots| {
-                let provider = self.provider.clone();
-                let webpki = WebPkiClientVerifier::builder_with_provider(roots, provider).build();
-                let webpki = webpki.expect("there is an authority");
-                webpki.verify_client_cert(cert, chain, now).map(drop)
-            })?;
+            let chain = Chain { leaf: cert, intermediates: chain, purpose: Purpose::Client };
+            self.rules.verify_chain(&chain, now, &self.provider)?;
         }
         // Revocation and the name allowlists also apply to directly trusted certificates.
         self.rules.check(cert, chain)?;
@@ -224,7 +225,7 @@ impl ServerCertVerifier for ServerVerifier {
         cert: &CertificateDer<'_>,
         chain: &[CertificateDer<'_>],
         name: &ServerName<'_>,
-        ocsp: &[u8],
+        _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let Some(rules) = &self.rules else {
@@ -236,12 +237,9 @@ impl ServerCertVerifier for ServerVerifier {
                 return Err(CertificateError::NotValidForName.into());
             }
         } else {
-            rules.verify_chain(now, |roots| {
-                let provider = self.provider.clone();
-                let webpki = WebPkiServerVerifier::builder_with_provider(roots, provider).build();
-                let webpki = webpki.expect("there is an authority");
-                webpki.verify_server_cert(cert, chain, name, ocsp, now).map(drop)
-            })?;
+            let chain = Chain { leaf: cert, intermediates: chain, purpose: Purpose::Server };
+            rules.verify_chain(&chain, now, &self.provider)?;
+            verify_server_name(&ParsedCertificate::try_from(cert)?, name)?;
         }
         rules.check(cert, chain)?;
         Ok(ServerCertVerified::assertion())

@@ -101,7 +101,7 @@ fn write_authority(dir: &Path, target: &Path) -> Result<()> {
     // `Operator::open` prints the warning about a CA that expires soon.
     let (authority, _) = Authority::read(&cert, &key)?;
     write_new(&target.join("ca.crt"), 0o644, authority.certificate())?;
-    write_new(&target.join("ca.key"), 0o600, &folder::read(&key)?)
+    write_new(&target.join("ca.key"), 0o600, authority.key())
 }
 
 fn shared_settings(hosts: &[Host], backup_to: &str) -> String {

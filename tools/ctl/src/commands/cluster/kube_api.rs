@@ -6,6 +6,7 @@ use std::error::Error;
 use std::time::Duration;
 
 use quorate_client::cli::failure::Failure;
+use quorate_net::tls::Pem;
 use reqwest::{Certificate, Client, Method, StatusCode};
 use serde_json::{Value, json};
 
@@ -38,8 +39,11 @@ impl KubeApi {
             host = format!("[{host}]");
         }
         let builder = Client::builder().no_proxy().timeout(REQUEST_TIMEOUT);
-        let client = Certificate::from_pem_bundle(read_account("ca.crt")?.as_bytes())
-            .and_then(|authorities| builder.tls_certs_only(authorities).build());
+        let authorities = Pem::parse(read_account("ca.crt")?.as_bytes()).certificates();
+        let authorities = authorities.map_err(|error| failure("ca.crt", &error))?;
+        let authorities: Result<Vec<_>, _> =
+            authorities.iter().map(|der| Certificate::from_der(der)).collect();
+        let client = authorities.and_then(|all| builder.tls_certs_only(all).build());
         Ok(Self {
             client: client.map_err(|error| failure("ca.crt", &error))?,
             url: format!("https://{host}:{}", variable("KUBERNETES_SERVICE_PORT")?),
