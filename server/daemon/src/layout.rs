@@ -18,6 +18,7 @@ use std::fs;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+use quorate_net::tls::UnsupportedCertificates;
 use quorate_node::data_dir::{self, CreateError, NotDataDir};
 use quorate_node::disk::{DirLock, FsDisk};
 
@@ -68,8 +69,15 @@ impl Takeover {
     }
 
     /// Copies etcd's data into Quorate's files.
-    pub(crate) fn import(&mut self) -> Result<(), LayoutError> {
-        in_dir("use", &self.dir.root.clone(), || self.dir.run(&[SwapStep::Import]))
+    pub(crate) fn import(
+        &mut self,
+        config: &Config,
+        certificates: &UnsupportedCertificates,
+    ) -> Result<(), LayoutError> {
+        in_dir("use", &self.dir.root.clone(), || {
+            risks::check_certificates(config, &certificates.clients)?;
+            self.dir.run(&[SwapStep::Import])
+        })
     }
 
     /// The directory of Quorate's files.

@@ -25,7 +25,7 @@ use quorate_api::grpc;
 use quorate_backup::BackupError;
 use quorate_member::startup::{Contents, Event, Startup, Step};
 use quorate_net::limits::Role;
-use quorate_net::tls::Tls;
+use quorate_net::tls::{Tls, UnsupportedCertificates};
 use quorate_net::{ClientThreads, Listener, Scheme, Url};
 use quorate_node::data_dir::aside;
 use quorate_node::{MemberDir, Node, OpenError, Running};
@@ -95,6 +95,7 @@ struct Server<'a> {
     /// The value of `--data-dir`.
     data_dir: PathBuf,
     root_password: Option<RootPassword>,
+    unsupported_certificates: UnsupportedCertificates,
     threads: Arc<ClientThreads>,
     stop: Pin<&'a mut (dyn Future<Output = ()> + Send)>,
     ready: Option<Ready<'a>>,
@@ -116,7 +117,10 @@ async fn serve<'a>(
     ready: Ready<'a>,
 ) -> Result<(), ServeError> {
     // Check the settings before touching the data directory, so that a typo leaves nothing behind.
-    Tls::check(&config.tls)?;
+    let unsupported = Tls::check(&config.tls)?;
+    for warning in unsupported.clients.iter().chain(&unsupported.peers) {
+        tracing::warn!("{warning}");
+    }
     let root_password = config.root_password_file.as_deref().map(RootPassword::read);
     check_secrets(config, root_password.as_ref())?;
     let mut config = config.clone();
@@ -128,6 +132,7 @@ async fn serve<'a>(
         data_dir: config.member.data_dir.clone(),
         config: Arc::new(config),
         root_password,
+        unsupported_certificates: unsupported,
         threads: Arc::new(threads.map_err(ServeError::Threads)?),
         stop,
         ready: Some(ready),

@@ -105,6 +105,11 @@ pub struct Migrate {
     /// first start the new cluster with --auto-compaction-retention=0.
     #[arg(long)]
     pub confirm_retention: bool,
+    /// Cut over although etcd uses certificates that Quorate cannot verify.
+    ///
+    /// The new cluster refuses the clients that depend on them.
+    #[arg(long)]
+    pub(crate) confirm_certificates: bool,
     /// With --back, continue although the clusters have different users or roles.
     ///
     /// They are not copied back, so etcd accepts its own users with their old passwords.
@@ -208,6 +213,7 @@ impl Migrate {
             (" --v2-writers-stopped", with_v2 && self.v2_writers_stopped),
             (" --without-v2", self.without_v2),
             (" --confirm-retention", self.confirm_retention),
+            (" --confirm-certificates", self.confirm_certificates),
             (" --allow-different-users", self.allow_different_users && flags.contains("--back")),
             (" --without-auth", self.without_auth),
         ] {

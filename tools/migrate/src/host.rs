@@ -86,11 +86,17 @@ pub trait Cluster {
     /// Creates a client with the same settings and its own connection.
     ///
     /// # Errors
-    /// If a certificate file can no longer be read.
+    /// If the settings are invalid.
     fn duplicate(&self) -> Result<Box<dyn Cluster>, String>;
 
     /// The client URLs of the members.
     fn endpoints(&self) -> &[String];
+
+    /// Warnings about the certificates of this client, and of the member that it has connected to,
+    /// that Quorate cannot verify. `None` without TLS.
+    fn unsupported_certificates(&self) -> Option<Vec<String>> {
+        None
+    }
 
     /// The user's name and password, if there is a user.
     fn login(&self) -> Option<(&str, &str)>;

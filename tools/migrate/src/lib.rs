@@ -50,6 +50,7 @@
 mod alarm;
 mod back;
 mod backoff;
+mod certificates;
 mod client;
 mod command;
 mod compare;

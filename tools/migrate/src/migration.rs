@@ -19,7 +19,7 @@ use crate::source::Source;
 use crate::stop::Stop;
 use crate::target::Target;
 use crate::verify::Verifier;
-use crate::{alarm, back, copy, follow, release, users, v2};
+use crate::{alarm, back, certificates, copy, follow, release, users, v2};
 
 /// The revisions that a server never compacts by default.
 const DEFAULT_REVISIONS: i64 = 1_000;
@@ -101,6 +101,12 @@ async fn forward(pair: Pair<'_>, shutdown: impl Future<Output = ()>) -> Result<(
     let work = async {
         if !source.is_etcd_2 {
             env.retry(async || source.check_version().await).await?;
+        }
+        // The client has connected by now, so it has seen the chain of a member.
+        if let Some(warnings) = source.client.unsupported_certificates() {
+            let report = certificates::Report { command, warnings };
+            report.notes().iter().for_each(|note| env.note(note));
+            report.check()?;
         }
         env.retry(step).await
     };

@@ -90,10 +90,11 @@ usual; see 'quorate --help'. Those for directories, URLs, clustering and backups
 ";
 
 /// Command flags that `-h` omits, so that it fits on one screen.
-const ADVANCED_FLAGS: [&str; 24] = [
+const ADVANCED_FLAGS: [&str; 25] = [
     "accept-split-brain",
     "allow-different-users",
     "backup-key-file",
+    "confirm-certificates",
     "confirm-retention",
     "force",
     "from-cacert",

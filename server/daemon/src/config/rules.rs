@@ -154,6 +154,7 @@ pub(super) fn config(settings: &mut Settings) -> Result<Config, SettingError> {
         allows_unauthenticated: settings.get("allow-unauthenticated"),
         etcd_wal_dir: settings.optional("wal-dir"),
         import_drops_history: settings.get("import-drop-history"),
+        import_confirms_certificates: settings.get("import-confirm-certificates"),
         cors: AllowList::new(settings.list("cors")),
         host_whitelist: AllowList::new(settings.list("host-whitelist")),
         log_level: if settings.get("debug") {

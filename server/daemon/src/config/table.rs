@@ -265,6 +265,9 @@ pub const GROUPS: [(&str, &[Flag]); 12] = [
         flag("import-drop-history", Bool, "false",
             "Import etcd's data directory in place even if that drops history, because etcd has v2 \
              keys or its history exceeds the memory limit."),
+        flag("import-confirm-certificates", Bool, "false",
+            "Import etcd's data directory in place even if the TLS files for clients have \
+             certificates that Quorate cannot verify."),
     ]),
     ("Logging, metrics and traces", &[
         flag("log-level", LOG_LEVEL, "info",

@@ -41,6 +41,8 @@ pub struct Config {
     pub etcd_wal_dir: Option<PathBuf>,
     /// An import in place may leave out history.
     pub import_drops_history: bool,
+    /// An import in place may lock out clients whose certificates only etcd can verify.
+    pub import_confirms_certificates: bool,
     /// TLS of all URLs and of the connections to other members.
     pub tls: tls::Settings,
     /// Hashed into the ids of the cluster and its initial members.

@@ -39,6 +39,11 @@ pub(super) enum Cause {
     RestoredByEtcd(usize),
     #[error("{0}. etcd's files are unchanged, so etcd can still start")]
     Shortage(#[from] Shortage),
+    #[error(
+        "clients that etcd accepts could be refused: {0}. etcd's files are unchanged, so etcd can \
+         still start. If no client depends on these certificates, set --import-confirm-certificates"
+    )]
+    Certificates(String),
     #[error("its member was removed from the etcd cluster: use the directory of a current member")]
     Removed,
     #[error(

@@ -91,7 +91,10 @@ impl Server<'_> {
         let event = match step {
             Step::Lock | Step::Run => unreachable!("these end the attempt"),
             Step::Exit(exit) => return Err(self.exit_error(exit)),
-            Step::Import => attempt.takeover.import().map(|()| Event::Done)?,
+            Step::Import => {
+                attempt.takeover.import(&config, &self.unsupported_certificates)?;
+                Event::Done
+            }
             Step::Inspect => match self.inspect(attempt) {
                 Err(ServeError::Open(OpenError::Log(LogError::Older { .. }))) => {
                     return self.convert(attempt).await;

@@ -4,6 +4,7 @@ mod activity;
 mod advice;
 mod backup;
 mod bad_input;
+mod certificates;
 mod check;
 mod conformance;
 mod conversion;

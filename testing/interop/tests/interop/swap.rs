@@ -195,6 +195,9 @@ fn short_failed_starts_leave_the_directory_to_etcd() {
     host.assert_refusal(&["--force-new-cluster"], "of 2 members");
     host.start_etcd();
     host.member.call("cluster/member/remove", learner);
+    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../testdata/certificates");
+    let short_key = format!("--trusted-ca-file={folder}/rsa-1024-root.crt");
+    host.assert_refusal(&[&short_key], "--import-confirm-certificates");
     let missing_key = "--auth-token=jwt,priv-key=/missing,sign-method=HS256";
     host.assert_refusal(&[missing_key], "imported etcd's data directory");
     assert!(!host.path("member/quorate").exists());

@@ -85,6 +85,10 @@ impl Cluster for RemoteCluster {
         &self.client.settings().endpoints
     }
 
+    fn unsupported_certificates(&self) -> Option<Vec<String>> {
+        self.client.unsupported_certificates()
+    }
+
     fn login(&self) -> Option<(&str, &str)> {
         let settings = self.client.settings();
         Some((&*settings.user, &*settings.password)).filter(|(name, _)| !name.is_empty())
