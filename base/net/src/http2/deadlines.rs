@@ -184,7 +184,7 @@ mod tests {
     #[test]
     fn grpc_timeout_is_read_as_by_grpc_go() {
         let valid = [
-            ("99999999H", 99_999_999 * 3_600 * SECOND),
+            ("99999999H", Duration::from_hours(99_999_999)),
             ("2M", 120 * SECOND),
             ("00000003S", 3 * SECOND),
             ("4m", 4 * SECOND / 1_000),
