@@ -10,6 +10,7 @@ mod log_lines;
 mod migrate;
 mod program;
 mod revocation;
+mod settings;
 mod snapshot;
 #[cfg(target_os = "linux")]
 mod stolen_machine;
