@@ -75,14 +75,22 @@ function split(puts) {
   return requests;
 }
 
+/** `file.text()` would silently replace invalid UTF-8. */
+async function readText(file) {
+  const bytes = await file.arrayBuffer();
+  try {
+    return new TextDecoder("utf-8", { fatal: true }).decode(bytes);
+  } catch {
+    throw new Error("the file is in UTF-16 or another encoding: save it as UTF-8");
+  }
+}
+
 /**
  * Returns the `entries` of a file, the `prefix` that it was exported from, and the number of keys
  * that are omitted because of a lease or a TTL. Throws if the file is invalid.
  */
 export async function readImport(file) {
-  // `file.text()` would silently replace invalid UTF-8.
-  const text = new TextDecoder("utf-8", { fatal: true }).decode(await file.arrayBuffer());
-  const content = JSON.parse(text);
+  const content = JSON.parse(await readText(file));
   if (!Array.isArray(content?.keys)) {
     throw new Error('expected {"keys": [{"key": "…", "value": "…"}]}');
   }

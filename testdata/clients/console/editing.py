@@ -48,10 +48,10 @@ def preview_undo(page, revision, prefix=""):
     return page.get_by_role("dialog")
 
 
-def choose_file(page, content):
+def choose_file(page, content, encoding="utf-8"):
     with page.expect_file_chooser() as chooser:
         button(page, "Import").click()
-    buffer = json.dumps(content).encode()
+    buffer = json.dumps(content).encode(encoding)
     chooser.value.set_files({"name": "keys.json", "mimeType": "application/json", "buffer": buffer})
     return page.get_by_role("dialog")
 
@@ -288,6 +288,8 @@ def test_an_invalid_file_is_refused_before_the_preview(page):
     ):
         choose_file(page, {"keys": entries})
         expect(page.get_by_role("alert")).to_contain_text(reason)
+    choose_file(page, {"keys": [{"key": "/invalid/a", "value": ""}]}, "utf-16")
+    expect(page.get_by_role("alert")).to_contain_text("is in UTF-16")
 
 
 def test_an_export_is_imported_to_another_prefix(page):
