@@ -78,8 +78,12 @@ impl User {
             }
             Self::Passwd { name, interactive } => {
                 let name = named("user", name, "passwd")?;
+                let password = new_password(&name, interactive)?;
+                if password.is_empty() {
+                    return Err(Failure::arguments("empty password: nothing was changed"));
+                }
                 let request = AuthUserChangePasswordRequest {
-                    password: new_password(&name, interactive)?,
+                    password,
                     name,
                     hashed_password: String::new(),
                 };
@@ -127,6 +131,11 @@ fn new_user(
             (name, password)
         }
     };
+    if password.is_empty() && !no_password {
+        return Err(Failure::arguments(
+            "empty password: to add a user who logs in only with a certificate, use --no-password",
+        ));
+    }
     Ok(AuthUserAddRequest {
         name,
         password,
