@@ -46,10 +46,14 @@ pub(crate) const AUTH_REVISION: &[u8] = b"authRevision";
 /// Our own key, present if v2 has enabled auth. Its value is the auth revision, so that it has no
 /// effect after etcd has changed the users.
 pub(crate) const AUTH_V2_GUESTS: &[u8] = b"authV2Guests";
+/// In [`CLUSTER`].
+pub(crate) const CLUSTER_VERSION: &[u8] = b"clusterVersion";
 pub(crate) const CONF_STATE: &[u8] = b"confState";
 pub(crate) const CONSISTENT_INDEX: &[u8] = b"consistent_index";
 pub(crate) const FINISHED_COMPACTION: &[u8] = b"finishedCompactRev";
 pub(crate) const SCHEDULED_COMPACTION: &[u8] = b"scheduledCompactRev";
+/// In [`META`], from etcd 3.6 on.
+pub(crate) const STORAGE_VERSION: &[u8] = b"storageVersion";
 pub(crate) const TERM: &[u8] = b"term";
 /// The first two keys of [`QUORATE`].
 pub(crate) const DATA_FORMAT: &[u8] = b"format";

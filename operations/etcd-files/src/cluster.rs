@@ -40,12 +40,7 @@ pub(crate) fn members(
     applied: u64,
     commit: u64,
 ) -> Result<Members, ImportError> {
-    let mut recorded = Members::new();
-    for_each(database, buckets::MEMBERS, |key, value| {
-        let id = u64::from_str_radix(&String::from_utf8_lossy(key), 16);
-        recorded.extend(id.ok().map(|id| (id, peer_urls(value))));
-        Ok(())
-    })?;
+    let recorded = recorded_members(database)?;
     let ids = conf.voters.iter().chain(&conf.learners);
     let with_urls = |id: &u64| (*id, recorded.get(id).cloned().flatten());
     let mut members: Members = ids.map(with_urls).collect();
@@ -67,6 +62,17 @@ pub(crate) fn members(
         }
     }
     Ok(members)
+}
+
+/// The bucket `members`. From etcd 3.6 on, it is exact as of the last applied entry.
+pub(crate) fn recorded_members(database: &Database) -> Result<Members, ImportError> {
+    let mut recorded = Members::new();
+    for_each(database, buckets::MEMBERS, |key, value| {
+        let id = u64::from_str_radix(&String::from_utf8_lossy(key), 16);
+        recorded.extend(id.ok().map(|id| (id, peer_urls(value))));
+        Ok(())
+    })?;
+    Ok(recorded)
 }
 
 fn peer_urls(member: &[u8]) -> Option<Vec<String>> {

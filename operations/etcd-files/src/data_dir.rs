@@ -1,7 +1,8 @@
 //! etcd's data directory, read only: `member/snap/db` and the write-ahead log after it.
 //!
 //! etcd acknowledges a write when it is in the log, and commits `db` up to 100 ms later. The v2
-//! store is only written as a snapshot (`*.snap`), every 10,000 or 100,000 entries.
+//! store is only written as a snapshot (`*.snap`), every 10,000 or 100,000 entries. etcd 3.8
+//! writes no such files, and deletes those of earlier versions.
 //!
 //! Format: docs/formats/etcd.md.
 
@@ -15,9 +16,9 @@ use rustix::fs::{FlockOperation, flock};
 
 use super::bolt::Database;
 use super::cluster::{self, Cluster};
-use super::database::Metadata;
+use super::database::{Metadata, is_without_v2};
 use super::error::ImportError;
-use super::file::{self, FileError, HashCheck};
+use super::file::{FileError, open_database};
 use super::request::{Action, Request};
 use super::v2_store::{V2Contents, V2Store};
 use super::wal::{self, ConfState, Entry, Log, NumberedFile, WalError, numbered_files};
@@ -27,8 +28,8 @@ pub struct DataDir {
     log: Log,
     /// The last entry in the database.
     applied: u64,
-    /// Of the snapshot of the v2 store.
-    snapshot: SnapshotMetadata,
+    /// The members as of an entry that the log continues. `None` if the v2 store is skipped.
+    snapshot: Option<SnapshotMetadata>,
     /// The last time in the log, in nanoseconds since 1970.
     time_ns: u64,
     /// The v2 store as of its last snapshot, and the path below which its keys are imported.
@@ -44,6 +45,13 @@ pub enum DataDirError {
     /// The log is somewhere else.
     #[error("{}: etcd's write-ahead log is missing; if etcd ran with --wal-dir, pass it here too", .0.display())]
     NoLog(PathBuf),
+    /// The log does not have all writes since the last snapshot of the v2 store.
+    #[error(
+        "{}: cannot read etcd's v2 store: its newest .snap file is missing or corrupt, or log files \
+         are missing. Put them back, or use another member's directory. If no client has used the \
+         v2 API, run `quorate util import --without-v2`", .0.display()
+    )]
+    NoV2Store(PathBuf),
     /// An etcd has the database open.
     #[error("{}: etcd is running in this directory; stop it first, or import a \
         snapshot", .0.display())]
@@ -110,10 +118,10 @@ impl DataDir {
         }
         let (database, applied) = newest_database(&snap, db)?;
         let (v2, snapshot) = match v2_prefix {
-            None => Default::default(),
+            None => (None, None),
             Some(prefix) => {
-                let (store, snapshot) = last_v2_snapshot(&snap)?;
-                (Some((store, prefix.to_owned())), snapshot)
+                let (store, snapshot) = starting_point(&snap, &database, applied)?;
+                (store.map(|store| (store, prefix.to_owned())), Some(snapshot))
             }
         };
         let wal_dir = wal_dir.map_or_else(|| path.join("member/wal"), Path::to_owned);
@@ -130,7 +138,18 @@ impl DataDir {
             }
             entry.kind != 0 || entry.index > applied || request.is_v2()
         };
-        let log = wal::read(&wal_dir, applied.min(v2_index), &mut is_needed)?;
+        let log = match wal::read(&wal_dir, applied.min(v2_index), &mut is_needed) {
+            Err(WalError::Gap { .. }) if v2_index < applied => {
+                return Err(DataDirError::NoV2Store(snap));
+            }
+            log => log?,
+        };
+        // The leader has sent its state, and no later entry shows the gap in the log.
+        let is_replaced =
+            log.snapshot_index > log.last_index.max(v2_index) && log.snapshot_index <= log.commit;
+        if v2.is_some() && is_replaced {
+            return Err(DataDirError::NoV2Store(snap));
+        }
         if time_ns == 0 {
             time_ns = modified_ns(&wal_dir);
         }
@@ -145,14 +164,14 @@ impl DataDir {
     /// # Panics
     /// If the directory was opened without the v2 store, whose snapshot has the members.
     pub fn cluster(&self, database: &Database) -> Result<Option<Cluster>, ImportError> {
-        assert!(self.v2.is_some(), "the last snapshot was read");
+        let snapshot = self.snapshot.as_ref().expect("the last snapshot was read");
         let log = &self.log;
-        let entries = self.entries_after(self.snapshot.index);
-        if entries.last().map_or(log.commit, |entry| entry.index) < self.applied {
+        if log.last_index.max(log.commit) < self.applied {
             return Ok(None);
         }
+        let entries = self.entries_after(snapshot.index);
         let members =
-            cluster::members(database, &self.snapshot.conf, entries, self.applied, log.commit)?;
+            cluster::members(database, &snapshot.conf, entries, self.applied, log.commit)?;
         Ok(Some(Cluster {
             id: log.ids.cluster,
             member_id: log.ids.member,
@@ -205,9 +224,9 @@ impl DataDir {
         notes
     }
 
-    /// The term and index of the last entry in the log, if it has any.
+    /// The term and index of the last entry in the log, unless the database is newer.
     pub(crate) fn last_entry(&self) -> Option<(u64, u64)> {
-        self.log.entries.last().map(|last| (last.term, last.index))
+        self.log.last_entry.filter(|(_, index)| *index >= self.applied)
     }
 }
 
@@ -215,7 +234,7 @@ impl DataDir {
 /// returns the index of the last entry in it.
 fn newest_database(snap: &Path, db: PathBuf) -> Result<(Database, u64), DataDirError> {
     let open = |path: PathBuf| {
-        let database = file::open(&path, HashCheck::Skipped)?;
+        let database = open_database(&path).map_err(|defect| defect.in_file(&path))?;
         let lock = flock(database.source(), FlockOperation::NonBlockingLockShared);
         if lock == Err(rustix::io::Errno::WOULDBLOCK) {
             return Err(DataDirError::InUse(path));
@@ -235,17 +254,37 @@ fn newest_database(snap: &Path, db: PathBuf) -> Result<(Database, u64), DataDirE
     }
 }
 
-/// The v2 store of the newest intact snapshot, or an empty one.
-fn last_v2_snapshot(snap: &Path) -> Result<(V2Store, SnapshotMetadata), DataDirError> {
+/// The v2 store, if this etcd has one, and the members, as of the entry from which the log is read.
+fn starting_point(
+    snap: &Path,
+    database: &Database,
+    applied: u64,
+) -> Result<(Option<V2Store>, SnapshotMetadata), DataDirError> {
+    if let Some((store, snapshot)) = last_v2_snapshot(snap)? {
+        return Ok((Some(store), snapshot));
+    }
+    let invalid = |error| DataDirError::Contents { path: snap.join("db"), error };
+    // Only the version tells etcd 3.8 from an older one that has lost its files. During an upgrade,
+    // its database still has the version of the other members.
+    if !is_without_v2(database).map_err(invalid)? {
+        return Ok((Some(V2Store::default()), SnapshotMetadata::default()));
+    }
+    let voters = cluster::recorded_members(database).map_err(invalid)?.into_keys().collect();
+    let conf = ConfState { voters, learners: Vec::new() };
+    Ok((None, SnapshotMetadata { conf, index: applied, term: 0 }))
+}
+
+/// The v2 store of the newest intact snapshot.
+fn last_v2_snapshot(snap: &Path) -> Result<Option<(V2Store, SnapshotMetadata)>, DataDirError> {
     let files = numbered_files(snap, ".snap").unwrap_or_default();
     for NumberedFile { index, path, .. } in files.into_iter().rev() {
         let Some(snapshot) = std::fs::read(&path).ok().and_then(decode_snapshot) else {
             continue;
         };
         let store = V2Store::read(index, &snapshot.data).map(|store| (store, snapshot.metadata));
-        return store.map_err(|error| DataDirError::Contents { path, error });
+        return store.map(Some).map_err(|error| DataDirError::Contents { path, error });
     }
-    Ok(Default::default())
+    Ok(None)
 }
 
 /// Returns `None` for a corrupt file.

@@ -7,7 +7,7 @@ use prost::Message;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_store::command::{DecodeError, FIRST_FORMAT, FORMAT};
 use quorate_store::{
-    Alarm, Auth, ClusterTime, Expiry, KeyVersion, Revision, V2Event, Value, VersionFields,
+    Alarm, Auth, ClusterTime, Expiry, KeyVersion, Loader, Revision, V2Event, Value, VersionFields,
     is_dir_or_clock_row,
 };
 
@@ -288,20 +288,46 @@ pub(crate) fn for_each(
     Ok(())
 }
 
+/// Reads each item as an import does, but keeps no keys or values.
+pub(crate) fn check_items(database: &Database) -> Result<(), ImportError> {
+    let mut metadata = Metadata::read(database)?;
+    unknown_buckets(database)?;
+    metadata.versions(database, &mut |_| Ok(()))?;
+    let mut loader = Loader::default();
+    state_rows(database, &mut |row| Ok(loader.row(Bytes::copy_from_slice(row))?))
+}
+
+/// Whether etcd 3.6 or later has written the database. Such an etcd has no v2 keys.
+pub(crate) fn is_without_v2(database: &Database) -> Result<bool, ImportError> {
+    const FIRST: (u32, u32) = (3, 6);
+    let storage = version(database, buckets::META, buckets::STORAGE_VERSION)?;
+    // An older etcd that has restored a newer snapshot keeps the storage version, but not this one.
+    let cluster = version(database, buckets::CLUSTER, buckets::CLUSTER_VERSION)?;
+    Ok(storage >= Some(FIRST) && cluster.is_none_or(|cluster| cluster >= FIRST))
+}
+
+/// The major and minor version in an item; `None` if it is missing. Invalid parts count as 0.
+fn version(
+    database: &Database,
+    bucket: &[u8],
+    name: &[u8],
+) -> Result<Option<(u32, u32)>, ImportError> {
+    let mut version = None;
+    for_each(database, bucket, |key, value| {
+        if key == name {
+            let text = String::from_utf8_lossy(value);
+            let mut parts = text.split('.').map(|part| part.parse().unwrap_or(0));
+            version = Some((parts.next().unwrap_or(0), parts.next().unwrap_or(0)));
+        }
+        Ok(())
+    })?;
+    Ok(version)
+}
+
 /// Reads all of a file without importing it.
 #[cfg(fuzzing)]
 pub fn fuzz(file: std::fs::File) {
-    let Ok(database) = Database::open(file) else {
-        return;
-    };
-    let Ok(mut metadata) = Metadata::read(&database) else {
-        return;
-    };
-    let _ = unknown_buckets(&database);
-    let _ = metadata.versions(&database, &mut |_| Ok(()));
-    let mut loader = quorate_store::Loader::default();
-    let _ = state_rows(&database, &mut |row| {
-        let _ = loader.row(Bytes::copy_from_slice(row));
-        Ok(())
-    });
+    if let Ok(database) = Database::open(file) {
+        let _ = check_items(&database);
+    }
 }

@@ -2,16 +2,28 @@
 
 use std::fs::File;
 use std::io::{self, BufReader, Read as _, Seek as _, Write};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 // Without SHA instructions, its assembly is twice as fast as the `sha2` crate.
 use aws_lc_rs::digest::{Context, Digest, SHA256};
 
 use super::bolt::{Database, ReadError};
+use super::error::ImportError;
 
 const HASH_BYTES: u64 = 32;
 /// A file has a hash if its length is 32 more than a multiple of this, as in etcd.
 const ALIGNMENT: u64 = 512;
+/// The formats in which people store snapshots: name, offset and magic number.
+const ARCHIVES: [(&str, u64, &[u8]); 7] = [
+    ("gzip", 0, b"\x1f\x8b"),
+    ("zstd", 0, b"\x28\xb5\x2f\xfd"),
+    ("xz", 0, b"\xfd7zXZ\0"),
+    ("bzip2", 0, b"BZh"),
+    ("lz4", 0, b"\x04\x22\x4d\x18"),
+    ("zip", 0, b"PK\x03\x04"),
+    ("tar", 257, b"ustar"),
+];
 
 /// How to treat the SHA-256 of a file.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -24,28 +36,56 @@ pub enum HashCheck {
     Skipped,
 }
 
-/// Why a snapshot cannot be opened.
+/// Why a snapshot cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub enum FileError {
-    /// A system call failed, or it is not a valid bbolt file.
-    #[error("{}: {error}", path.display())]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong.
-        error: ReadError,
-    },
-    /// It has no SHA-256.
+#[error("{}: {defect}", path.display())]
+pub struct FileError {
+    /// The file.
+    pub path: PathBuf,
+    /// What is wrong.
+    pub defect: Defect,
+}
+
+/// What is wrong with a file that should be a snapshot.
+#[derive(Debug, thiserror::Error)]
+pub enum Defect {
+    /// A system call failed.
+    #[error("{0}")]
+    Io(#[from] io::Error),
+    /// It is a directory, a pipe or a device.
+    #[error("not a regular file: pass the path of a saved snapshot")]
+    NotRegular,
+    /// It has no bytes.
+    #[error("the file is empty: save or copy the snapshot again")]
+    Empty,
+    /// It has the named format.
+    #[error("the file is compressed or archived with {0}: extract the snapshot first")]
+    Archive(&'static str),
+    /// It has no meta page, and no other known format.
+    #[error("not a snapshot, or its beginning is corrupt: it has no valid bbolt meta page")]
+    Unknown,
+    /// It ends before its last page.
+    #[error("{0}. Save or copy the snapshot again")]
+    Truncated(ReadError),
+    /// Its pages or items are invalid.
+    #[error("the file is corrupt, or not a snapshot that this version reads: {0}")]
+    Contents(#[from] ImportError),
+    /// It has no SHA-256, but is valid otherwise.
     #[error(
-        "{}: the file has no SHA-256 checksum (normal for etcd's member/snap/db): use \
-         --skip-hash-check, or `quorate util import`", .0.display()
+        "the file has no SHA-256 checksum (normal for etcd's member/snap/db): use \
+         --skip-hash-check, or `quorate util import`"
     )]
-    NoHash(PathBuf),
+    NoHash,
+    /// It ends with neither a page nor a SHA-256, but is valid otherwise.
+    #[error(
+        "the file is truncated after its last page, or bytes were appended, so its SHA-256 \
+         checksum cannot be verified. Copy the snapshot again, or restore it with \
+         --skip-hash-check"
+    )]
+    BrokenEnd,
     /// Its SHA-256 does not match.
-    #[error("{}: the file is corrupt: its SHA-256 is {found}, expected {expected}", path.display())]
+    #[error("the file is corrupt: its SHA-256 is {found}, expected {expected}")]
     WrongHash {
-        /// The file.
-        path: PathBuf,
         /// The hash of its contents.
         found: String,
         /// The hash at its end.
@@ -53,28 +93,48 @@ pub enum FileError {
     },
 }
 
-/// Opens a snapshot, and checks its hash.
-///
-/// # Errors
-/// [`FileError`].
-pub fn open(path: &Path, check: HashCheck) -> Result<Database, FileError> {
-    let database = open_unverified(path, check)?;
-    verify(path, database.source(), check).map(|()| database)
+impl Defect {
+    /// Names the file that has this defect.
+    pub(crate) fn in_file(self, path: &Path) -> FileError {
+        FileError { path: path.to_owned(), defect: self }
+    }
 }
 
-/// As [`open`], but the caller must call [`verify`] before it relies on what it has read.
-///
-/// # Errors
-/// [`FileError`].
-pub fn open_unverified(path: &Path, check: HashCheck) -> Result<Database, FileError> {
-    let io = |error| FileError::Read { path: path.to_owned(), error: ReadError::Io(error) };
-    let file = File::open(path).map_err(io)?;
-    if check == HashCheck::Required && !is_hashed(file.metadata().map_err(io)?.len()) {
-        return Err(FileError::NoHash(path.to_owned()));
+/// Opens a bbolt file, or says what else it is. Ignores its hash.
+pub(crate) fn open_database(path: &Path) -> Result<Database, Defect> {
+    // First, because opening a pipe may block.
+    let metadata = path.metadata()?;
+    if !metadata.is_file() {
+        return Err(Defect::NotRegular);
     }
-    Database::open(file.try_clone().map_err(io)?).or_else(|error| {
-        // A wrong hash is the better explanation.
-        verify(path, &file, check).and(Err(FileError::Read { path: path.to_owned(), error }))
+    if metadata.len() == 0 {
+        return Err(Defect::Empty);
+    }
+    let file = File::open(path)?;
+    Database::open(file.try_clone()?).map_err(|error| match error {
+        ReadError::Io(error) => Defect::Io(error),
+        ReadError::NoMeta => archive_format(&file).map_or(Defect::Unknown, Defect::Archive),
+        ReadError::Truncated { .. } => Defect::Truncated(error),
+        ReadError::Page { .. } => Defect::Contents(error.into()),
+    })
+}
+
+fn archive_format(file: &File) -> Option<&'static str> {
+    for (name, offset, magic) in ARCHIVES {
+        let mut bytes = vec![0; magic.len()];
+        if file.read_exact_at(&mut bytes, offset).is_ok() && bytes == magic {
+            return Some(name);
+        }
+    }
+    None
+}
+
+/// Why the end of a database has no hash that `check` accepts, if that is so.
+pub(crate) fn missing_hash(database: &Database, check: HashCheck) -> io::Result<Option<Defect>> {
+    Ok(match (check, database.source().metadata()?.len() % ALIGNMENT) {
+        (HashCheck::Skipped, _) | (_, HASH_BYTES) | (HashCheck::IfPresent, 0) => None,
+        (HashCheck::Required, 0) => Some(Defect::NoHash),
+        (HashCheck::Required | HashCheck::IfPresent, _) => Some(Defect::BrokenEnd),
     })
 }
 
@@ -83,7 +143,7 @@ pub fn open_unverified(path: &Path, check: HashCheck) -> Result<Database, FileEr
 /// # Errors
 /// [`FileError`].
 pub fn verify(path: &Path, file: &File, check: HashCheck) -> Result<(), FileError> {
-    let io = |error| FileError::Read { path: path.to_owned(), error: ReadError::Io(error) };
+    let io = |error| Defect::Io(error).in_file(path);
     let bytes = file.metadata().map_err(io)?.len();
     if check == HashCheck::Skipped || !is_hashed(bytes) {
         return Ok(());
@@ -94,7 +154,7 @@ pub fn verify(path: &Path, file: &File, check: HashCheck) -> Result<(), FileErro
     }
     let found = hex(found.as_ref());
     let expected = hex(&expected);
-    Err(FileError::WrongHash { path: path.to_owned(), found, expected })
+    Err(Defect::WrongHash { found, expected }.in_file(path))
 }
 
 /// A snapshot that is being received. Its SHA-256 is computed meanwhile.

@@ -13,6 +13,7 @@
 
 pub mod bolt;
 mod buckets;
+mod check;
 mod cluster;
 mod data_dir;
 mod database;
@@ -33,13 +34,14 @@ mod v2_store;
 mod wal;
 mod writer;
 
+pub use check::{open, open_restorable, open_unverified};
 pub use cluster::Cluster;
 pub use data_dir::{DataDir, DataDirError};
 #[cfg(fuzzing)]
 pub use database::fuzz;
 pub use error::ImportError;
 pub use export::{ExportError, Exported, export};
-pub use file::{Download, FileError, HashCheck, Hashing, has_hash, open, open_unverified, verify};
+pub use file::{Defect, Download, FileError, HashCheck, Hashing, has_hash, verify};
 pub use hash_kv::{HashedVersions, KeysDigest};
 pub use history::History;
 pub use import::{Import, ImportRisk, Imported, Options};

@@ -69,7 +69,7 @@ pub fn etcdutl_status(database: &Database) -> Result<SnapshotStatus, ImportError
     while let Some(root) = roots.next()? {
         let mut items = database.items(&database.bucket_of(&root)?)?;
         while let Some(item) = items.next()? {
-            if root.key == buckets::META && item.key == b"storageVersion" {
+            if root.key == buckets::META && item.key == buckets::STORAGE_VERSION {
                 // As in etcd, anything but a version counts as none.
                 if item.value.iter().all(|byte| b"0123456789.".contains(byte)) {
                     version = String::from_utf8_lossy(item.value).into_owned();
@@ -154,7 +154,7 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::file::{HashCheck, open};
+    use crate::{HashCheck, open};
 
     #[test]
     fn output_matches_etcdctl() {

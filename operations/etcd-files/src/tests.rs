@@ -345,6 +345,7 @@ fn errors_name_the_bucket_and_the_item() {
             Err(error) => error.to_string(),
         };
         assert!(error.contains(expected), "{error} instead of {expected}");
+        assert!(crate::open_restorable(&case.parent.path().join("file")).is_err(), "{expected}");
     }
 }
 

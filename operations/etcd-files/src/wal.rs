@@ -115,6 +115,12 @@ struct HardState {
 pub(crate) struct Log {
     /// Without gaps.
     pub(crate) entries: Vec<Entry>,
+    /// The term and index of the last entry in the files that were read, even if it is not needed.
+    pub(crate) last_entry: Option<(u64, u64)>,
+    /// The log has had all entries up to this one, in its files or in a snapshot.
+    pub(crate) last_index: u64,
+    /// The last entry in the newest snapshot that these files mention.
+    pub(crate) snapshot_index: u64,
     /// The last entry that this member knew to be committed.
     pub(crate) commit: u64,
     /// The member's last term.
@@ -176,7 +182,8 @@ pub(crate) fn read(
     if files.windows(2).any(|two| two[1].number != two[0].number + 1) {
         return Err(gap());
     }
-    let mut reading = Reading { after, is_needed, crc: 0, log: Log::default() };
+    let log = Log { last_index: files[0].index.saturating_sub(1), ..Log::default() };
+    let mut reading = Reading { after, is_needed, crc: 0, log };
     for (number, file) in files.iter().enumerate() {
         // A file has 64 MB, which may be more than the memory limit.
         let opened = BufReader::new(File::open(&file.path).map_err(io(&file.path))?);
@@ -290,7 +297,11 @@ impl Reading<'_> {
                 Ok(())
             }
             METADATA => self.log.ids.merge(record.data).map_err(unreadable),
-            SNAPSHOT => Ok(()),
+            SNAPSHOT => {
+                let snapshot = SnapshotRecord::decode(record.data).map_err(unreadable)?;
+                self.log.snapshot_index = snapshot.index;
+                Ok(())
+            }
             _ => Err("an unknown record type"),
         }
     }
@@ -299,10 +310,13 @@ impl Reading<'_> {
     /// they are left when a leader sends its state.
     fn push(&mut self, mut entry: Entry) -> Result<(), &'static str> {
         let is_needed = (self.is_needed)(&entry);
+        self.log.last_entry = Some((entry.term, entry.index));
+        self.log.last_index = entry.index;
+        let entries = &mut self.log.entries;
         let Some(offset) = entry.index.checked_sub(self.after.saturating_add(1)) else {
+            entries.clear();
             return Ok(());
         };
-        let entries = &mut self.log.entries;
         if offset > entries.len() as u64 {
             return Err("a gap before an entry");
         }
@@ -439,6 +453,12 @@ mod tests {
         assert_eq!(read_all(std::slice::from_ref(&sent), 8).unwrap(), ["1.9 b"]);
         let error = read_all(&[sent], 4).unwrap_err();
         assert!(error.contains("a gap before an entry"), "{error}");
+    }
+
+    #[test]
+    fn an_applied_entry_replaces_the_later_ones_of_an_older_term() {
+        let log = file(&mut 0, &[(1, 1, "a"), (1, 2, "b"), (2, 1, "c")]);
+        assert_eq!(read_all(&[log], 1).unwrap(), [""; 0]);
     }
 
     #[test]

@@ -114,9 +114,18 @@ fn verify(data_dir: &Path) -> Done {
 }
 
 fn status(file: &Path, write_out: WriteOut) -> Done {
-    let database = etcd_files::open(file, HashCheck::Skipped)?;
+    let database = open_for_status(file)?;
     let status = etcd_files::status(&database).map_err(|error| named(file, &error))?;
     print(write_out.format(&status))
+}
+
+/// Opens a file that can be restored, and says if that needs a flag.
+pub(crate) fn open_for_status(file: &Path) -> Result<Database, Box<dyn Error>> {
+    let database = etcd_files::open_restorable(file)?;
+    if !etcd_files::has_hash(&database)? {
+        note(named(file, &"no SHA-256 checksum to verify, so a restore needs --skip-hash-check"));
+    }
+    Ok(database)
 }
 
 /// Creates a data directory from a snapshot file.

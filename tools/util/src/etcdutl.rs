@@ -7,11 +7,11 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory as _, Parser as _};
 use quorate_daemon::config::version;
-use quorate_etcd_files::{self as etcd_files, HashCheck};
+use quorate_etcd_files as etcd_files;
 
 use self::arguments::{Command, Etcdutl, Snapshot};
 use crate::arguments::{Restore, WriteOut};
-use crate::commands::restore_snapshot;
+use crate::commands::{open_for_status, restore_snapshot};
 use crate::output::{Done, finish, note, print};
 use crate::settings::ServerSettings;
 
@@ -51,7 +51,7 @@ pub fn run() -> ExitCode {
 }
 
 fn status(file: &Path, write_out: WriteOut) -> Done {
-    let status = etcd_files::etcdutl_status(&etcd_files::open(file, HashCheck::Skipped)?);
+    let status = etcd_files::etcdutl_status(&open_for_status(file)?);
     let status = status.map_err(|error| format!("{}: {error}", file.display()))?;
     print(write_out.format(&status))
 }

@@ -1,13 +1,14 @@
 //! Imports of data directories of a killed etcd, recorded by `testdata/etcd/record.sh`. All writes
 //! but the first are only in their logs.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use quorate_store::auth::{Access, Role};
 use quorate_store::tree::{FileOrDir, View};
 
 use super::*;
-use crate::database::Metadata;
+use crate::database::{Metadata, for_each};
 use crate::{DataDir, DataDirError, ImportRisk};
 
 fn recorded(name: &str) -> PathBuf {
@@ -157,4 +158,71 @@ fn a_v2_ttl_is_a_lease_only_for_etcd() {
         |state: &StateMachine| state.store().live_version(b"/d/x").unwrap().expiry().clone();
     assert_eq!(expiry(&restored), expiry(&state_machine));
     assert!(restored.store().leases().is_empty());
+}
+
+/// The recorded directory `name` without `.snap` files, as if etcd had purged the start of its log.
+/// Its database has these versions, of which the first may be absent.
+fn without_snap_files(name: &str, storage_version: Option<&str>, cluster_version: &str) -> TempDir {
+    let source = recorded(name).join("member");
+    let database = open(&source.join("snap/db"), HashCheck::Skipped).unwrap();
+    let mut contents = Vec::new();
+    for bucket in buckets::ALL {
+        let mut items = BTreeMap::new();
+        let read = for_each(&database, bucket, |key, value| {
+            items.insert(key.to_vec(), value.to_vec());
+            Ok(())
+        });
+        read.unwrap();
+        if bucket == buckets::CLUSTER {
+            items.insert(buckets::CLUSTER_VERSION.to_vec(), cluster_version.into());
+        }
+        if bucket == buckets::META
+            && let Some(version) = storage_version
+        {
+            items.insert(buckets::STORAGE_VERSION.to_vec(), version.into());
+        }
+        contents.push((bucket, items.into_iter().collect()));
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let member = dir.path().join("member");
+    std::fs::create_dir_all(member.join("snap")).unwrap();
+    std::fs::create_dir_all(member.join("wal")).unwrap();
+    std::fs::write(member.join("snap/db"), bolt::tests::written(&contents)).unwrap();
+    let first = Metadata::read(&database).unwrap().applied + 1;
+    assert!(first > 1, "the database has applied an entry");
+    let log = source.join("wal/0000000000000000-0000000000000000.wal");
+    std::fs::copy(log, member.join(format!("wal/0000000000000001-{first:016x}.wal"))).unwrap();
+    dir
+}
+
+#[test]
+fn etcd_3_8_needs_no_snap_file() {
+    let expected = Case::new();
+    imported(&expected, "v3", Some(""));
+    let expected_digest = expected.opened().unwrap().0.state().digest();
+    // The first is that of an unfinished upgrade.
+    for version in ["3.7.0", "3.8.0", "3.10.0", "4.0.0"] {
+        let dir = without_snap_files("v3", Some(version), version);
+        let (database, directory) = DataDir::open(dir.path(), None, Some("")).unwrap();
+        let cluster = directory.cluster(&database).unwrap().unwrap();
+        let urls = Some(vec!["http://localhost:2380".to_owned()]);
+        assert_eq!(cluster.members, BTreeMap::from([(cluster.member_id, urls)]));
+        let case = Case::new();
+        let mut journal = case.journal();
+        let import = Import::read(&database, Some(directory), &mut journal, false).unwrap();
+        import.write(Vec::new(), Options::default()).unwrap();
+        assert_eq!(case.opened().unwrap().0.state().digest(), expected_digest);
+    }
+}
+
+#[test]
+fn an_older_etcd_without_its_snap_files_is_refused() {
+    for (storage_version, cluster_version) in
+        [(None, "3.4.0"), (None, "3.5.0"), (Some(""), "3.6.0"), (Some("3.6.0"), "3.5.0")]
+    {
+        let dir = without_snap_files("v2", storage_version, cluster_version);
+        let error = DataDir::open(dir.path(), None, Some("")).map(drop).unwrap_err();
+        assert!(matches!(error, DataDirError::NoV2Store(_)), "{error}");
+        DataDir::open(dir.path(), None, None).unwrap();
+    }
 }

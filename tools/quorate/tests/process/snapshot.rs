@@ -24,6 +24,12 @@ fn the_commands_on_files_take_global_flags_and_their_own() {
     status.env("ETCDCTL_WRITE_OUT", "fields").args(["snapshot", "status"]).arg(&file);
     assert!(run(&mut status).success().contains("\n\"Revision\" : "));
 
+    let mut bytes = std::fs::read(&file).unwrap();
+    *bytes.last_mut().unwrap() ^= 1;
+    std::fs::write(member.path("changed.db"), bytes).unwrap();
+    let status = run(quoratectl().args(["snapshot", "status"]).arg(member.path("changed.db")));
+    assert!(status.failure().contains("the file is corrupt"));
+
     let mut restore = quoratectl();
     restore.current_dir(member.path("")).args(["--name", "n1", "snapshot", "restore"]).arg(&file);
     restore.args(["--endpoints=a:1", "--wal-dir=wal", "--bump-revision=9", "--mark-compacted"]);
