@@ -277,6 +277,11 @@ impl Tls {
         errors
     }
 
+    /// The flaw of the join secrets that are in use. Reads no file.
+    pub fn join_secret_flaw(&self) -> Option<quorate_secret::Flaw> {
+        self.secrets.as_ref()?.flaw()
+    }
+
     /// The flags that decide who may connect, with values that members can compare.
     pub fn access_settings(&self) -> [(&'static str, String); 4] {
         let client_ca = self.clients.as_ref().and_then(|clients| clients.authorities_fingerprint());

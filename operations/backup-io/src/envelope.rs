@@ -7,6 +7,7 @@ use aws_lc_rs::hmac;
 use bytes::Bytes;
 use quorate_backup::{BackupError, FORMAT, SizeLimit};
 use quorate_convert::backup as older;
+use quorate_secret::{Flaw, Secret};
 
 use crate::buffer::{Buffer, ReserveMemory};
 use crate::compression::{compress, content_bytes, decompress_into};
@@ -51,25 +52,29 @@ impl Formats {
 
 /// Converts between the content of an object and its stored bytes. Encrypts if it has a key.
 #[derive(Default)]
-pub(crate) struct Envelope(Option<RandomizedNonceKey>);
+pub(crate) struct Envelope {
+    key: Option<RandomizedNonceKey>,
+    /// That of the key's file, which may explain why an object cannot be decrypted.
+    flaw: Option<Flaw>,
+}
 
 impl Envelope {
-    pub(crate) fn with_secret(secret: &[u8]) -> Self {
-        let key = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), MAGIC);
+    pub(crate) fn with_secret(secret: &Secret) -> Self {
+        let key = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret.key()), MAGIC);
         let key = RandomizedNonceKey::new(&AES_256_GCM, key.as_ref());
-        Self(Some(key.expect("SHA-256 has the length of the key")))
+        Self { key: Some(key.expect("SHA-256 has the length of the key")), flaw: secret.flaw() }
     }
 
     /// Returns the stored bytes in pieces, so that the content is not copied.
     pub(crate) fn seal(&self, name: &str, mut content: Vec<u8>) -> [Bytes; 3] {
-        let mut flags = if self.0.is_some() { ENCRYPTED } else { 0 };
+        let mut flags = if self.key.is_some() { ENCRYPTED } else { 0 };
         if let Some(frame) = compress(&content) {
             content = frame;
             flags |= COMPRESSED;
         }
         let mut header = [MAGIC, &[FORMAT, flags]].concat();
         let mut trailer = Vec::new();
-        if let Some(key) = &self.0 {
+        if let Some(key) = &self.key {
             let sealed = key.seal_in_place_separate_tag(Aad::from(name), &mut content);
             let (nonce, tag) = sealed.expect("an object is shorter than GCM's limit");
             header.extend_from_slice(nonce.as_ref());
@@ -117,7 +122,7 @@ impl Envelope {
         is_encrypted: bool,
         body: &mut [u8],
     ) -> Result<Range<usize>, BackupError> {
-        let refusal = match (&self.0, is_encrypted) {
+        let refusal = match (&self.key, is_encrypted) {
             (None, false) => return Ok(0..body.len()),
             (None, true) => "the backup is encrypted: set --backup-key-file",
             // Writing a plain object needs no key, so never advise a restore without the key.
@@ -128,13 +133,40 @@ impl Envelope {
             }
             (Some(key), true) => match decrypt(key, name, body) {
                 Some(content) => return Ok(content),
-                None => {
-                    "cannot decrypt an object of the backup: it was encrypted with a different \
-                     key than the one in --backup-key-file, or it has been tampered with"
-                }
+                None => explain_wrong_key(self.flaw),
             },
         };
         Err(BackupError::Key(refusal))
+    }
+}
+
+/// The flaw may be in the file that was given, or in the one that encrypted the backup.
+fn explain_wrong_key(flaw: Option<Flaw>) -> &'static str {
+    macro_rules! wrong_key {
+        ($cause:literal) => {
+            concat!(
+                "cannot decrypt an object of the backup: it was encrypted with a different key \
+                 than the one in --backup-key-file, or it has been tampered with. ",
+                $cause
+            )
+        };
+    }
+    match flaw {
+        None => wrong_key!(
+            "If the text of the key is right, the server's file may have had a byte order mark, \
+             been in UTF-16, or had several lines. That is part of the key: try a copy that is \
+             saved in the same way"
+        ),
+        Some(Flaw::ByteOrderMark) => wrong_key!(
+            "The key file has a byte order mark, which is part of the key: try a copy without it"
+        ),
+        Some(Flaw::Utf16) => {
+            wrong_key!("The key file is in UTF-16, which is part of the key: try a copy in UTF-8")
+        }
+        Some(Flaw::SeveralLines) => wrong_key!(
+            "The key file has several lines, whose endings are part of the key: try a copy with LF \
+             and one with CRLF, without trailing spaces"
+        ),
     }
 }
 

@@ -10,6 +10,7 @@ use object_store::local::LocalFileSystem;
 use object_store::prefix::PrefixStore;
 use quorate_backup::{BackupError, KeyFile, Repository};
 use quorate_convert::backup::ConvertingStore;
+use quorate_secret::Secret;
 use tokio::runtime::Builder;
 
 use crate::buffer::ReserveMemory;
@@ -49,7 +50,7 @@ impl Location {
     /// [`BackupError::KeyChanged`].
     pub fn check_key(&self) -> Result<(), BackupError> {
         let file = self.key_file.as_ref();
-        file.map_or(Ok(()), |file| file.check_unchanged(&|path| std::fs::read(path)))
+        file.map_or(Ok(()), |file| file.check_unchanged(&Secret::read))
     }
 
     /// Whether it is a directory, and not an object store.
@@ -170,7 +171,7 @@ impl Location {
 
     fn envelope(&self) -> Result<Envelope, BackupError> {
         Ok(match &self.key_file {
-            Some(file) => Envelope::with_secret(&file.secret(&|path| std::fs::read(path))?),
+            Some(file) => Envelope::with_secret(&file.secret(&Secret::read)?),
             None => Envelope::default(),
         })
     }

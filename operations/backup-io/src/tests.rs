@@ -69,6 +69,37 @@ fn an_object_that_was_forged_without_the_key_is_reported_as_tampering() {
     }
 }
 
+/// SECRET-1
+#[test]
+fn a_key_that_was_saved_in_another_way_opens_the_backup_or_names_the_cause() {
+    let directory = TempDir::new().unwrap();
+    let open_with = |content: &[u8]| {
+        let location = location(&directory, Some(""));
+        fs::write(directory.path().join("key"), content).unwrap();
+        location.open().unwrap()
+    };
+    let key = "An example of a key, only for this test";
+    let marked = format!("\u{feff}{key}\r\n");
+    let utf16: Vec<_> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    put(&open_with(format!("{key}\n").as_bytes()), "record", b"content");
+    for ending in ["", "\r\n", " \t\n", "\n\n"] {
+        let repository = open_with(format!("{key}{ending}").as_bytes());
+        assert_eq!(get(&repository, "record").unwrap(), "content");
+    }
+    for (content, cause) in [
+        (key.to_uppercase().into_bytes(), "may have had a byte order mark, been in UTF-16"),
+        (marked.into_bytes(), "The key file has a byte order mark"),
+        (utf16, "The key file is in UTF-16"),
+        (key.replace(", ", "\n").into_bytes(), "The key file has several lines"),
+    ] {
+        let repository = open_with(&content);
+        let error = get(&repository, "record").unwrap_err().to_string();
+        assert!(error.contains(cause) && !error.contains("example"), "{error}");
+        put(&repository, "log/1", b"content");
+        assert_eq!(get(&open_with(&content), "log/1").unwrap(), "content");
+    }
+}
+
 #[test]
 fn backup_1_a_changed_object_is_refused() {
     for key in [None, Some("a")] {

@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::{fmt, io};
 
 use quorate_planted::planted;
+use quorate_secret::{Flaw, Secret};
 
 use crate::error::BackupError;
 
@@ -15,13 +16,13 @@ use crate::error::BackupError;
 const MIN_SECRET_BYTES: usize = 32;
 
 /// Returns the content of a file.
-type ReadFile<'a> = &'a dyn Fn(&Path) -> io::Result<Vec<u8>>;
+type ReadFile<'a> = &'a dyn Fn(&Path) -> io::Result<Secret>;
 
 /// A file with a secret of at least 32 bytes. Clones share the secret.
 #[derive(Clone, Eq, PartialEq)]
 pub struct KeyFile {
     path: PathBuf,
-    secret: Arc<OnceLock<Vec<u8>>>,
+    secret: Arc<OnceLock<Secret>>,
 }
 
 impl KeyFile {
@@ -39,7 +40,7 @@ impl KeyFile {
     ///
     /// # Errors
     /// [`BackupError::File`], [`BackupError::Key`].
-    pub fn secret(&self, read: ReadFile<'_>) -> Result<Vec<u8>, BackupError> {
+    pub fn secret(&self, read: ReadFile<'_>) -> Result<Secret, BackupError> {
         if planted!(UsesReplacedKey) {
             return self.current_secret(read);
         }
@@ -50,6 +51,11 @@ impl KeyFile {
         Ok(self.secret.get_or_init(|| secret).clone())
     }
 
+    /// The flaw of the secret that is in use. Does not read the file.
+    pub fn flaw(&self) -> Option<Flaw> {
+        self.secret.get()?.flaw()
+    }
+
     /// Checks that the file still has the secret that is in use, which a restore will need.
     ///
     /// # Errors
@@ -57,24 +63,22 @@ impl KeyFile {
     pub fn check_unchanged(&self, read: ReadFile<'_>) -> Result<(), BackupError> {
         let secret = self.secret(read)?;
         let change = match self.current_secret(read) {
-            Ok(current) if current == secret => return Ok(()),
+            Ok(current) if current.key() == secret.key() => return Ok(()),
             Err(BackupError::File(_, error)) => format!("cannot be read ({error})"),
             Ok(_) | Err(_) => "has changed".to_owned(),
         };
         Err(BackupError::KeyChanged(self.path.clone(), change))
     }
 
-    fn current_secret(&self, read: ReadFile<'_>) -> Result<Vec<u8>, BackupError> {
+    fn current_secret(&self, read: ReadFile<'_>) -> Result<Secret, BackupError> {
         let secret = read(&self.path);
         let secret = secret.map_err(|error| BackupError::File(self.path.clone(), error))?;
-        // An editor may add a newline to a key in text form.
-        let secret = str::from_utf8(&secret).map_or(&secret[..], |text| text.trim().as_bytes());
-        if secret.len() < MIN_SECRET_BYTES {
+        if secret.key().len() < MIN_SECRET_BYTES {
             return Err(BackupError::Key(
                 "the key file is shorter than 32 bytes: create one with `quorate util secret FILE`",
             ));
         }
-        Ok(secret.to_vec())
+        Ok(secret)
     }
 }
 

@@ -299,6 +299,11 @@ const SETTINGS: &[Case] = &[
     ("the quota differs", |site| site.status(2).quota = 200),
     ("the election timeout differs", |site| site.status(2).election_timeout_ms = 9),
     ("another flag differs", |site| site.status(2).settings[0].value = "9".into()),
+    ("secrets have invisible bytes", |site| {
+        site.status(2).backup_key_flaw = "is in UTF-16".into();
+        site.status(3).join_secret_flaw = "has a byte order mark".into();
+        site.status(3).root_password_flaw = "has a byte order mark".into();
+    }),
     ("the version differs", |site| {
         site.status(2).version = "9.9.9".into();
         site.status(2).settings.clear();

@@ -15,6 +15,7 @@ pub mod memory;
 pub mod rescue;
 pub mod restore;
 pub mod root_password;
+pub mod secrets;
 pub mod serve;
 pub mod shutdown;
 pub mod systemd;

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use quorate_net::task::spawn_blocking;
 use quorate_node::{Node, Unavailable};
+use quorate_secret::{Flaw, Secret};
 use quorate_store::auth::{Change, ROOT, Refusal as AuthRefusal};
 use quorate_store::{Auth, Operation, Refusal, Requester};
 
@@ -26,8 +27,12 @@ use crate::local_request::{RESET_ROOT_PASSWORD, Response};
 const MAX_BYTES: usize = 72;
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The password for a new user root, or why there is none.
-pub(crate) struct RootPassword(Result<String, RootPasswordError>);
+/// The content of `--root-password-file`.
+pub(crate) struct RootPassword {
+    /// The password for a new user root, or why there is none.
+    text: Result<String, RootPasswordError>,
+    pub(crate) flaw: Option<Flaw>,
+}
 
 /// Why the file with the password cannot be used.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -43,11 +48,17 @@ pub enum RootPasswordError {
 impl RootPassword {
     /// Reads the file now, because it may be a pipe. An error matters only later (ROOT-3).
     pub(crate) fn read(path: &Path) -> Self {
-        Self(read_line(path))
+        match Secret::read(path) {
+            Ok(secret) => Self { text: single_line(path, &secret), flaw: secret.flaw() },
+            Err(error) => {
+                let error = RootPasswordError::Read(path.into(), error.to_string());
+                Self { text: Err(error), flaw: None }
+            }
+        }
     }
 
     pub(crate) fn text(&self) -> Result<&str, RootPasswordError> {
-        self.0.as_deref().map_err(Clone::clone)
+        self.text.as_deref().map_err(Clone::clone)
     }
 
     /// Returns once this member may serve clients (ROOT-1). Needs a quorum only if its state has no
@@ -139,11 +150,9 @@ enum StepError {
     Password(#[from] RootPasswordError),
 }
 
-/// Reads the only line of a file.
-fn read_line(path: &Path) -> Result<String, RootPasswordError> {
-    let text = std::fs::read_to_string(path);
-    let text = text.map_err(|error| RootPasswordError::Read(path.into(), error.to_string()))?;
-    let line = text.trim_end_matches(['\r', '\n']);
+fn single_line(path: &Path, secret: &Secret) -> Result<String, RootPasswordError> {
+    let line = secret.password();
+    let line = line.map_err(|error| RootPasswordError::Read(path.into(), error.to_string()))?;
     if (1..=MAX_BYTES).contains(&line.len()) && !line.contains('\n') {
         Ok(line.to_owned())
     } else {
@@ -173,7 +182,7 @@ pub(crate) async fn serve_resets(node: &Node, file: Option<&Path>) -> ! {
 async fn reset(node: &Node, file: Option<&Path>) -> Result<(), Box<dyn Error + Send + Sync>> {
     let file = file.ok_or("restart this server with --root-password-file first")?.to_owned();
     // The file may have changed since the start.
-    let password = spawn_blocking(move || read_line(&file)).await??;
+    let password = spawn_blocking(move || RootPassword::read(&file).text).await??;
     if let Err(error) = node.reader().wait_for_read_index().await {
         return Err(format!("{error}. Check that a majority of the members is running").into());
     }
@@ -231,14 +240,14 @@ fn step_after(auth: &Auth) -> Option<Change> {
 
 #[cfg(test)]
 mod tests {
-    use super::read_line;
+    use super::RootPassword;
 
     #[test]
     fn the_file_has_one_line_that_bcrypt_can_hash() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let read = |text: &str| {
             std::fs::write(&file, text).unwrap();
-            read_line(file.path()).ok()
+            RootPassword::read(file.path()).text.ok()
         };
         assert_eq!(read(" a b \r\n").as_deref(), Some(" a b "));
         for invalid in ["", "\n", "a\nb", &"a".repeat(73)] {

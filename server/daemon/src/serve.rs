@@ -124,6 +124,7 @@ async fn serve<'a>(
     let root_password = config.root_password_file.as_deref().map(RootPassword::read);
     check_secrets(config, root_password.as_ref())?;
     let mut config = config.clone();
+    config.member.root_password_flaw = root_password.as_ref().and_then(|password| password.flaw);
     join::fill_defaults(&mut config).await?;
     let threads = ClientThreads::start(config.client_threads, memory::return_unused);
     // Keep the provider alive across in-process restarts.

@@ -31,6 +31,8 @@ pub struct Config {
     /// Flags for `quorate util import` that match these settings, each preceded by a space. Used
     /// only in error messages.
     pub import_flags: String,
+    /// That of `--root-password-file` when the server started. Used only in checks and the status.
+    pub root_password_flaw: Option<quorate_secret::Flaw>,
     /// Authentication of users.
     pub logins: LoginConfig,
     /// Whether clients without a token are identified by the common name of their certificate.

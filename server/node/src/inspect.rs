@@ -13,6 +13,7 @@ use bytes::Bytes;
 use futures_util::future::{join, join_all};
 use prost::Message as _;
 use quorate_audit::Fault;
+use quorate_backup::KeyFile;
 use quorate_diagnosis::{Names, Survey, work_problem};
 use quorate_driver::{Problem, Work};
 use quorate_log::ReserveState;
@@ -22,6 +23,7 @@ use quorate_proto::inspect::{
     AuditLogStatus, Certificate, DefragStatus, DialFailure, LastWrite, MemberStatus,
     MembersResponse, MovedDirectory, Setting,
 };
+use quorate_secret::Flaw;
 use quorate_store::Store;
 use quorate_store::command::FORMAT;
 use tokio::time::timeout;
@@ -297,6 +299,7 @@ impl Inspector {
         let memory = self.shortages().memory_use();
         let free_bytes = *self.disk_usage.free_bytes.lock();
         let (started_at, _) = self.base.process.started();
+        let key_file = config.backup.as_ref().and_then(|backup| backup.location.key_file.as_ref());
         MemberStatus {
             version: VERSION.to_owned(),
             data_format: data_format.into(),
@@ -338,6 +341,9 @@ impl Inspector {
             defrag: self.defrag_status(),
             audit_log: self.audit_log_status(),
             tls_reload_errors: self.base.tls.reload_errors(),
+            backup_key_flaw: describe_flaw(key_file.and_then(KeyFile::flaw)),
+            join_secret_flaw: describe_flaw(self.base.tls.join_secret_flaw()),
+            root_password_flaw: describe_flaw(config.root_password_flaw),
             repaired_values: self.repaired_values(),
             is_out_of_inodes: self.disk_usage.is_out_of_inodes.load(Relaxed),
         }
@@ -412,6 +418,10 @@ fn clock_ahead(theirs: u64, sent_ms: u64, received_ms: u64) -> i64 {
     // Assume that the request and the response took equally long.
     let middle = sent_ms.midpoint(received_ms);
     theirs.wrapping_sub(middle) as i64
+}
+
+fn describe_flaw(flaw: Option<Flaw>) -> String {
+    flaw.map(|flaw| flaw.to_string()).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@
 use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
 use std::rc::Rc;
+use std::sync::OnceLock;
 
 use quorate_backup::{
     BackupError, KeyFile, Point, RecoveryTarget, ReplayEnd as LogEnd, UnknownTime,
@@ -39,6 +40,9 @@ pub(crate) struct FromBackup {
     /// them.
     #[arg(long, value_name = "ID", requires = "from_backup")]
     backup_timeline: Option<TimelineId>,
+    /// Shared by all locations of a command, so that it reads the file once.
+    #[arg(skip)]
+    key_file: Box<OnceLock<Option<KeyFile>>>,
 }
 
 /// What the flags select.
@@ -70,12 +74,10 @@ impl FromBackup {
     pub(crate) fn location(&self) -> Option<BackupLocation> {
         // With clap's `env`, an empty variable would fail commands that read no backup.
         let variable = std::env::var_os("ETCD_BACKUP_KEY_FILE").filter(|file| !file.is_empty());
-        let key_file = self.backup_key_file.clone().or(variable.map(PathBuf::from));
+        let path = self.backup_key_file.clone().or(variable.map(PathBuf::from));
+        let key_file = self.key_file.get_or_init(|| path.map(KeyFile::new)).clone();
         Some(BackupLocation {
-            location: Location {
-                url: self.from_backup.clone()?,
-                key_file: key_file.map(KeyFile::new),
-            },
+            location: Location { url: self.from_backup.clone()?, key_file },
             timeline: self.backup_timeline,
         })
     }

@@ -31,7 +31,7 @@ pub fn run(command: &Migrate, shutdown: impl Future<Output = ()>) -> Result<(), 
     let runtime = quorate_client::cli::runtime().map_err(|failure| failure.text)?;
     let limits = CopyLimits::divided_by(command.divide_limits);
     let host = Rc::new(Process {
-        settings: [command.source()?, command.target()?].map(RefCell::new),
+        settings: command.connections()?.map(RefCell::new),
         started_at: Instant::now(),
         metrics: watch::Sender::new(String::new()),
     });

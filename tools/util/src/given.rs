@@ -16,6 +16,7 @@ const GIVE_UP_WRITES: &str = "To give them up, name the source to keep with --ti
 
 /// Turns each source into a directory, and adds what the backups show to the options.
 pub(crate) fn open(owner: &Owner, options: &mut Options) -> Result<Given<ScratchDisk>, WriteError> {
+    let key_file = options.key_file.as_ref().map(|path| KeyFile::new(path.into()));
     let mut directories = Vec::new();
     for from in options.from.clone() {
         let failed = |error| format!("--from={from}: {error}");
@@ -23,7 +24,7 @@ pub(crate) fn open(owner: &Owner, options: &mut Options) -> Result<Given<Scratch
         let takes_directory = options.restore.is_none();
         let opened = match open_path(owner, Path::new(&from), takes_directory).map_err(failed)? {
             Some(disk) => vec![(from.clone(), disk)],
-            None => open_backup(owner, &from, options).map_err(failed)?,
+            None => open_backup(owner, &from, key_file.clone(), options).map_err(failed)?,
         };
         if opened.is_empty() {
             return Err(has_no_data(&from));
@@ -61,9 +62,9 @@ fn open_path(
 fn open_backup(
     owner: &Owner,
     url: &str,
+    key_file: Option<KeyFile>,
     options: &mut Options,
 ) -> Result<Vec<(String, ScratchDisk)>, WriteError> {
-    let key_file = options.key_file.as_ref().map(|path| KeyFile::new(path.into()));
     let location = owner.open(&Location { url: url.to_owned(), key_file })?;
     let choice = options.restore.and(options.timeline.as_ref()).and_then(|id| id.parse().ok());
     let timelines = location.timelines_for(choice)?;

@@ -78,6 +78,7 @@ pub fn init(command: &Init) -> Done {
         change::update_operator(dir, &mut operator, &command.hosts, backup_to.as_deref())?;
         changed_hosts = change::update_machines(dir, &operator)?;
     }
+    operator.warn_of_flaws(dir);
     let mut new_hosts = Vec::new();
     for host in hosts {
         let path = host.folder(dir);

@@ -70,14 +70,18 @@ impl FlagFile {
     }
 
     pub(super) fn bytes(&self) -> Result<Vec<u8>, TlsError> {
-        fs::read(&self.path).map_err(|error| match error.kind() {
+        fs::read(&self.path).map_err(|error| self.unreadable(&error))
+    }
+
+    pub(super) fn unreadable(&self, error: &io::Error) -> TlsError {
+        match error.kind() {
             // This text is Go's.
             io::ErrorKind::NotFound => self.invalid("no such file or directory"),
             io::ErrorKind::PermissionDenied => self.invalid(
                 "permission denied: the file must be readable by the user running the server",
             ),
             _ => self.invalid(error),
-        })
+        }
     }
 
     fn pem(&self) -> Result<Pem, TlsError> {

@@ -172,13 +172,13 @@ fn describe(common_name: &str, hosts: &[String], days: u32) -> Result<Certificat
 ///
 /// # Errors
 /// If the file exists, or cannot be written.
-pub fn write_new(path: &Path, mode: u32, text: &str) -> Result<()> {
+pub fn write_new(path: &Path, mode: u32, content: &(impl AsRef<[u8]> + ?Sized)) -> Result<()> {
     let mut options = OpenOptions::new();
     // Pass the mode at creation too, so that a key is never briefly readable by others.
     let file = options.write(true).create_new(true).mode(mode).open(path);
     let written = file.and_then(|mut file| {
         file.set_permissions(Permissions::from_mode(mode))?;
-        file.write_all(text.as_bytes())?;
+        file.write_all(content.as_ref())?;
         file.sync_all()?;
         quorate_os::sync_parents(path)
     });

@@ -17,6 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::{fmt, io};
 
+use quorate_secret::{Flaw, Secret};
 use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
 
 use super::TlsError;
@@ -70,8 +71,14 @@ impl SecretError {
 pub(super) struct JoinSecrets(Mutex<State>);
 
 struct State {
-    authorities: Reloading<Vec<Authority>>,
+    file: Reloading<Content>,
     connections: Vec<Weak<Proof>>,
+}
+
+/// What the file contains.
+struct Content {
+    authorities: Arc<Vec<Authority>>,
+    flaw: Option<Flaw>,
 }
 
 impl JoinSecrets {
@@ -83,29 +90,34 @@ impl JoinSecrets {
     /// Reads the file.
     pub(super) fn open(path: &Path) -> Result<Arc<Self>, TlsError> {
         Ok(Arc::new(Self(Mutex::new(State {
-            authorities: Reloading::open(vec![flag_file(path)], read)?,
+            file: Reloading::open(vec![flag_file(path)], read)?,
             connections: Vec::new(),
         }))))
     }
 
     /// The path of the file, for the log.
     pub(super) fn file_name(&self) -> String {
-        self.state().authorities.names()
+        self.state().file.names()
     }
 
     /// Why the newest content of the file is not in use.
     pub(super) fn reload_error(&self) -> Option<String> {
-        self.state().authorities.error()
+        self.state().file.error()
+    }
+
+    /// The flaw of the secrets that are in use.
+    pub(super) fn flaw(&self) -> Option<Flaw> {
+        self.state().file.value().flaw
     }
 
     /// Reads the file again if it has changed. Blocks. Only one thread may call this.
     pub(super) fn refresh(&self) {
         // Work on a copy, so that handshakes can take the lock while the volume hangs (CERTFILE-3).
-        let mut authorities = self.state().authorities.clone();
-        authorities.refresh();
+        let mut file = self.state().file.clone();
+        file.refresh();
         let mut state = self.state();
         let before = state.ids();
-        state.authorities = authorities;
+        state.file = file;
         if state.ids() != before {
             let secrets = state.ids().len();
             let closed_connections = state.revoke_connections();
@@ -115,7 +127,7 @@ impl JoinSecrets {
 
     /// Begins a handshake with the last valid secrets.
     pub(super) fn handshake(&self) -> Arc<SecretHandshake> {
-        SecretHandshake::new(self.state().authorities.value().clone())
+        SecretHandshake::new(self.state().file.value().authorities.clone())
     }
 
     /// Registers the connection of a successful handshake, until the result is dropped.
@@ -145,7 +157,7 @@ impl JoinSecrets {
 
 impl State {
     fn ids(&self) -> Vec<AuthorityId> {
-        let authorities = self.authorities.value().iter();
+        let authorities = self.file.value().authorities.iter();
         authorities.map(|authority| authority.id).collect()
     }
 
@@ -205,13 +217,12 @@ fn flag_file(path: &Path) -> FlagFile {
 }
 
 /// Reads one secret from each line that is not blank. Errors name only the line (JOINSECRET-4).
-fn read(files: &[FlagFile]) -> Result<Vec<Authority>, TlsError> {
+fn read(files: &[FlagFile]) -> Result<Content, TlsError> {
     let [file] = files else { unreachable!("the secrets are in one file") };
     let invalid = |reason: &str| file.invalid(format!("{reason}; {CREATE_ADVICE}"));
-    let text = String::from_utf8(file.bytes()?).map_err(|_| invalid("not a text file"))?;
-    let lines = (1..).zip(text.lines().map(str::trim));
+    let secret = Secret::read(&file.path).map_err(|error| file.unreadable(&error))?;
     let mut authorities = Vec::new();
-    for (number, line) in lines.filter(|(_, line)| !line.is_empty()) {
+    for (number, line) in secret.lines().map_err(|error| invalid(&error.to_string()))? {
         // A comment would otherwise become a secret that is easy to guess.
         if line.starts_with('#') && line.contains(char::is_whitespace) {
             let reason = format!("line {number} looks like a comment; only secrets are allowed");
@@ -230,5 +241,5 @@ fn read(files: &[FlagFile]) -> Result<Vec<Authority>, TlsError> {
     if authorities.is_empty() {
         return Err(invalid("no secret found"));
     }
-    Ok(authorities)
+    Ok(Content { authorities: Arc::new(authorities), flaw: secret.flaw_of_list() })
 }

@@ -66,6 +66,7 @@ impl Report<'_> {
             self.stale_tls_files(),
         ];
         let mut findings: Vec<_> = checks.into_iter().flatten().collect();
+        findings.extend(self.flawed_secrets());
         for problem in &self.status.work_problems {
             findings.push(work::explain(&self.name, &self.cluster.name(problem.peer_id), problem));
         }
@@ -157,6 +158,42 @@ impl Report<'_> {
                           before that: it could not start";
             Check::Certificates.warning(problem, action)
         })
+    }
+
+    fn flawed_secrets(&self) -> Vec<Finding> {
+        let secrets = [
+            (
+                "--backup-key-file",
+                &self.status.backup_key_flaw,
+                "do not edit the file: the backup needs its exact bytes, so keep a copy of the file \
+                 itself. Then restart all members with a key from `quorate util secret FILE` and a \
+                 new --backup-to location",
+            ),
+            (
+                "--join-secret-file",
+                &self.status.join_secret_flaw,
+                "rotate the join secret: append one from `quorate util secret FILE` on every member, \
+                 and only then remove the old one",
+            ),
+            (
+                "--root-password-file",
+                &self.status.root_password_flaw,
+                "save it as one line of UTF-8 without a byte order mark, and restart the member. To \
+                 give root that password, run `quorate util reset-root-password`, and update its \
+                 clients",
+            ),
+        ];
+        let mut findings = Vec::new();
+        for (flag, flaw, action) in secrets {
+            if !flaw.is_empty() {
+                let name = &self.name;
+                let problem = format!(
+                    "{flag} of {name} {flaw}, so a copy of its text would be another secret"
+                );
+                findings.push(Check::Configuration.warning(problem, action));
+            }
+        }
+        findings
     }
 
     fn slow_disk(&self) -> Option<Finding> {

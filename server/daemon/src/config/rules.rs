@@ -72,6 +72,7 @@ pub(super) fn config(settings: &mut Settings) -> Result<Config, SettingError> {
         advertise_peer_urls: settings.urls("initial-advertise-peer-urls"),
         network_listeners: Vec::new(),
         import_flags: String::new(),
+        root_password_flaw: None,
         logins: LoginConfig {
             tokens: tokens(settings.text("auth-token"))?,
             simple_ttl: match settings.get("auth-token-ttl") {

@@ -24,6 +24,7 @@ use super::probe::{self, PostError, Round};
 use crate::bootstrap::client::Client;
 use crate::config::{Config, Join};
 use crate::exposure::{self, OpenPort};
+use crate::secrets::{self, FlawedSecret};
 use crate::{restore, systemd};
 
 /// Pause between two rounds: short at first, because servers usually start together.
@@ -52,6 +53,9 @@ pub enum JoinError {
     /// The new cluster would be open to the network.
     #[error(transparent)]
     OpenPort(#[from] OpenPort),
+    /// The new cluster would depend on invisible bytes in a secret.
+    #[error(transparent)]
+    Secret(#[from] FlawedSecret),
     /// The data directory cannot be used.
     #[error(transparent)]
     Open(#[from] OpenError),
@@ -253,6 +257,10 @@ pub(crate) async fn wait(
                     // No founder forms the cluster without this agreement. See EXPOSURE-1.
                     if agreement.as_ref().is_some_and(|one| one.forming.restore.is_none()) {
                         exposure::check_new_cluster(config)?;
+                        // The backup in `--restore-from` needs its key as it is (SECRET-3).
+                        if config.restore_source.is_none() {
+                            secrets::check_new_cluster(config, tls)?;
+                        }
                     }
                     // Persist first: other servers act on the agreement as soon as the status shows
                     // it.

@@ -12,6 +12,7 @@ use crate::exposure::OpenPort;
 use crate::join::JoinError;
 use crate::layout::LayoutError;
 use crate::root_password::RootPasswordError;
+use crate::secrets::FlawedSecret;
 use crate::traces::TracesError;
 
 /// Why the server did not start, or stopped.
@@ -29,6 +30,9 @@ pub enum ServeError {
     /// A new cluster would be open to the network.
     #[error(transparent)]
     OpenPort(#[from] OpenPort),
+    /// A new cluster would depend on invisible bytes in a secret.
+    #[error(transparent)]
+    Secret(#[from] FlawedSecret),
     /// The member cannot join or bootstrap its cluster.
     #[error(transparent)]
     Boot(#[from] BootError),

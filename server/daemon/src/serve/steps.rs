@@ -26,7 +26,7 @@ use crate::exposure;
 use crate::join::{self, WaitingServer, blocking};
 use crate::layout::Takeover;
 use crate::rescue::{LocalServer, MemberState};
-use crate::systemd;
+use crate::{secrets, systemd};
 
 /// Pause of a server that waits, between two requests to its peers.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -263,6 +263,10 @@ impl Server<'_> {
                 () = &mut self.stop => return Ok(None),
             };
         } else {
+            // Only now: a server that has lost its data waits for a restore instead (SECRET-3).
+            if !plan.joining {
+                secrets::check_new_cluster(&self.config, &attempt.tls)?;
+            }
             bootstrap::log_plan(&plan);
             dir.check_room(&self.config.member)?;
             // If this start failed and etcd took over, the empty member would later hide its data.

@@ -37,6 +37,7 @@ mod rescue;
 mod rest;
 mod restored_locks;
 mod root_password;
+mod secrets;
 mod security;
 mod shutdown;
 mod small_site;

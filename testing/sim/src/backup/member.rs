@@ -163,7 +163,7 @@ impl BackupMember {
 
     pub(super) fn sender(&self) -> Sender {
         let secret = self.process.key_file.secret(&read_key(self.key_on_disk));
-        Sender { cluster: self.cluster, key: secret.expect("the key is valid")[0] }
+        Sender { cluster: self.cluster, key: secret.expect("the key is valid").key()[0] }
     }
 
     pub(super) fn check_key(&self) -> Result<(), BackupError> {
@@ -233,6 +233,6 @@ impl BackupMember {
     }
 }
 
-fn read_key(key: u8) -> impl Fn(&Path) -> io::Result<Vec<u8>> {
-    move |_| Ok(vec![key; 32])
+fn read_key(key: u8) -> impl Fn(&Path) -> io::Result<quorate_secret::Secret> {
+    move |_| Ok(vec![key; 32].into())
 }

@@ -1,16 +1,19 @@
 //! Converts the arguments of the command to the settings of a client.
 
+use std::env;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use std::{env, fs};
 
 use quorate_client::Settings;
+use quorate_client::cli::terminal::password_of;
+use quorate_secret::Secret;
 
 use super::errors::note_notice;
 use crate::command::Migrate;
 
 /// Has no `Debug`, because both fields may contain a password.
+#[derive(Clone)]
 struct Login {
     /// NAME or NAME:PASSWORD; empty for none.
     user: String,
@@ -38,25 +41,29 @@ fn variable(name: &str) -> Option<String> {
 }
 
 fn read_password(file: &Path) -> Result<String, String> {
-    let name = file.display();
-    let text = fs::read_to_string(file).map_err(|error| format!("cannot read {name}: {error}"))?;
-    match text.trim_end_matches(['\r', '\n']) {
-        "" => Err(format!("the password file {name} is empty")),
-        password => Ok(password.to_owned()),
+    let name = file.display().to_string();
+    let secret = Secret::read(file).map_err(|error| format!("cannot read {name}: {error}"))?;
+    let password = password_of(&secret, &name).map_err(|failure| failure.text)?;
+    if password.is_empty() {
+        return Err(format!("the password file {name} is empty"));
     }
+    Ok(password)
 }
 
 impl Migrate {
-    /// How to connect to etcd. Fails if the password file is unreadable or empty.
-    pub(super) fn source(&self) -> Result<Settings, String> {
+    /// How to connect to etcd, and to the new cluster. Fails if a password file is unreadable or
+    /// empty.
+    pub(super) fn connections(&self) -> Result<[Settings; 2], String> {
+        let from =
+            Login::from_flags(self.from_user.as_deref(), self.from_password_file.as_deref())?;
+        let to = self.target_login(&from)?;
         let files = [&self.from_cacert, &self.from_cert, &self.from_key];
-        Ok(self.settings(self.source_urls(), self.source_login()?, files))
+        Ok([self.settings(self.source_urls(), from, files), self.target(to)])
     }
 
-    /// How to connect to the new cluster. Fails like [`Self::source`].
-    pub(super) fn target(&self) -> Result<Settings, String> {
+    fn target(&self, login: Login) -> Settings {
         let files = [&self.to_cacert, &self.to_cert, &self.to_key];
-        let mut settings = self.settings(self.target_urls(), self.target_login()?, files);
+        let mut settings = self.settings(self.target_urls(), login, files);
         // Before the switch, the variables may still describe etcd.
         let is_like_ctl = self.confirm_switch && self.to.is_none();
         if is_like_ctl && let Some(urls) = variable("ETCDCTL_ENDPOINTS") {
@@ -69,21 +76,17 @@ impl Migrate {
         if settings.cacert.is_none() && (is_like_ctl || self.target_urls().contains("https://")) {
             settings.cacert = variable("ETCDCTL_CACERT").map(PathBuf::from);
         }
-        Ok(settings)
+        settings
     }
 
-    fn source_login(&self) -> Result<Login, String> {
-        Login::from_flags(self.from_user.as_deref(), self.from_password_file.as_deref())
-    }
-
-    fn target_login(&self) -> Result<Login, String> {
+    fn target_login(&self, source_login: &Login) -> Result<Login, String> {
         if self.to_user.is_some() {
             return Login::from_flags(self.to_user.as_deref(), self.to_password_file.as_deref());
         }
         // Once the users are copied, only etcd's password works, whatever the variable says.
         let has_same_users = !self.without_auth && self.prefix.is_none();
         if has_same_users && self.from_user.is_some() {
-            return self.source_login();
+            return Ok(source_login.clone());
         }
         Ok(Login::from_variables())
     }

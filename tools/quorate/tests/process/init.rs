@@ -355,3 +355,22 @@ pub(crate) mod loopback {
         wait_until("the added member", || succeeds(&format!("{get} | grep hello")));
     }
 }
+
+/// A running cluster needs these very bytes (INIT-3, SECRET-3).
+#[test]
+fn a_new_machine_gets_replaced_secrets_as_they_are() {
+    let scratch = scratch();
+    let dir = scratch.path();
+    init(dir, &[HOSTS, BACKUP]).success();
+    let contents = [("root-password", &b"\xef\xbb\xbfword\r\n"[..]), ("backup.key", &[0xfe; 32])];
+    for (name, content) in contents {
+        fs::write(dir.join("cluster/operator").join(name), content).unwrap();
+    }
+    let text = init(dir, &["--hosts=10.0.0.4"]).success();
+    assert!(text.contains("root-password has a byte order mark"), "{text}");
+    for (name, content) in contents {
+        assert_eq!(fs::read(dir.join("cluster/10.0.0.4").join(name)).unwrap(), content);
+    }
+    init(dir, &[HOSTS, "--backup-to=s3://bucket/next"]).success();
+    assert_eq!(fs::read(dir.join("cluster/operator/old-1/backup.key")).unwrap(), [0xfe; 32]);
+}

@@ -67,7 +67,6 @@ pub(super) fn update_operator(
 /// Gives the machines' folders the addresses and the backup of the operator's. Returns the hosts of
 /// those that have changed.
 pub(super) fn update_machines(dir: &Path, operator: &Operator) -> Result<Vec<Host>> {
-    let key = folder::read(&Operator::path(dir).join(BACKUP_KEY))?;
     let mut changed_hosts = Vec::new();
     for (host, old_settings) in machines(dir)? {
         let path = host.folder(dir);
@@ -80,7 +79,7 @@ pub(super) fn update_machines(dir: &Path, operator: &Operator) -> Result<Vec<Hos
         }
         folder::keep(&path, &[SETTINGS, BACKUP_KEY])?;
         if old_settings.get(BACKUP_TO) != operator.backup_to() {
-            folder::replace(&path.join(BACKUP_KEY), &key)?;
+            folder::replace(&path.join(BACKUP_KEY), operator.backup_key())?;
         }
         folder::replace(&path.join(SETTINGS), settings.text())?;
         print(named(&path, &"updated"))?;

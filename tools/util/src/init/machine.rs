@@ -19,7 +19,7 @@ pub(super) fn create(path: &Path, host: &Host, operator: &Operator) -> Result<()
     folder::create(path, |temporary| {
         issue_member(&operator.authority, temporary, &[host.to_string()])?;
         for (name, secret) in &operator.secrets {
-            write_new(&temporary.join(name), 0o600, secret)?;
+            write_new(&temporary.join(name), 0o600, secret.bytes())?;
         }
         for (name, script) in SCRIPTS {
             write_new(&temporary.join(name), 0o700, script)?;

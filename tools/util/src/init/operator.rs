@@ -1,15 +1,17 @@
 //! The operator's folder: the CA, the secrets, the shared settings, and variables for `quoratectl`.
 
+use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
 use quorate_daemon::config::EnvironmentFile;
 use quorate_net::tls::{Authority, write_new};
 use quorate_proto::shell;
+use quorate_secret::Secret;
 
 use super::folder;
 use super::host::{self, CLIENT_PORT, Host, OPERATOR, PEER_PORT};
 use crate::certificates::read_authority;
-use crate::output::Result;
+use crate::output::{Result, named, note};
 use crate::secret;
 use crate::settings::{read_variables, warn_of_ignored_lines};
 
@@ -18,13 +20,14 @@ pub(super) const SETTINGS: &str = "settings";
 /// The variables for `quoratectl`.
 pub(super) const ENV: &str = "env";
 pub(super) const BACKUP_KEY: &str = "backup.key";
-const SECRETS: [&str; 3] = ["join-secret", "root-password", BACKUP_KEY];
+const JOIN_SECRET: &str = "join-secret";
+const SECRETS: [&str; 3] = [JOIN_SECRET, "root-password", BACKUP_KEY];
 
 /// The content of the operator's folder.
 pub(super) struct Operator {
     pub(super) authority: Authority,
     /// The name and the content of each file.
-    pub(super) secrets: Vec<(&'static str, String)>,
+    pub(super) secrets: Vec<(&'static str, Secret)>,
     /// The operator may have edited them, for example to add credentials.
     pub(super) settings: EnvironmentFile,
 }
@@ -52,19 +55,36 @@ impl Operator {
     /// Fails if a file is missing (INIT-3).
     pub(super) fn open(dir: &Path) -> Result<Self> {
         let path = Self::path(dir);
-        let read = |name: &str| {
-            let text = folder::read(&path.join(name));
-            text.map_err(|error| format!("{error}. Restore it from your copy of this folder"))
-        };
         let mut secrets = Vec::new();
         for name in SECRETS {
-            secrets.push((name, read(name)?));
+            let file = path.join(name);
+            let secret = Secret::read(&file).map_err(|error| advise_copy(named(&file, &error)))?;
+            secrets.push((name, secret));
         }
-        let settings = read_variables(&path.join(SETTINGS))
-            .map_err(|error| format!("{error}. Restore it from your copy of this folder"))?;
+        let settings = read_variables(&path.join(SETTINGS)).map_err(advise_copy)?;
         warn_of_ignored_lines(&path.join(SETTINGS), &settings);
         let authority = read_authority(&path)?;
         Ok(Self { authority, secrets, settings })
+    }
+
+    /// Warns of flaws in secrets that the operator has replaced. They are copied as they are, since
+    /// a running cluster may need them (INIT-3). The servers refuse to form a new one.
+    pub(super) fn warn_of_flaws(&self, dir: &Path) {
+        for (name, secret) in &self.secrets {
+            let flaw = if *name == JOIN_SECRET { secret.flaw_of_list() } else { secret.flaw() };
+            if let Some(flaw) = flaw {
+                note(format!(
+                    "warning: {} {flaw}. Keep it if the cluster exists already. Otherwise, save it \
+                     in every folder as one line of UTF-8 without a byte order mark",
+                    Self::path(dir).join(name).display()
+                ));
+            }
+        }
+    }
+
+    pub(super) fn backup_key(&self) -> &[u8] {
+        let entry = self.secrets.iter().find(|(name, _)| *name == BACKUP_KEY);
+        entry.expect("all secrets were read").1.bytes()
     }
 
     /// Refuses a host that was meant for another cluster.
@@ -89,6 +109,10 @@ impl Operator {
     pub(super) fn setting(&self, name: &str) -> &str {
         self.settings.get(name)
     }
+}
+
+fn advise_copy(error: impl Display) -> String {
+    format!("{error}. Restore it from your copy of this folder")
 }
 
 /// Copies the CA that the operator has put into `dir`, or creates one.

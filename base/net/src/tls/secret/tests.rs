@@ -601,11 +601,12 @@ fn an_invalid_file_is_refused_at_the_start() {
         loaded.map(drop).map_err(|error| error.to_string())
     };
     let lines = |count| format!("{OLD}\n").repeat(count).into_bytes();
-    let cases: [(&[u8], _); 6] = [
+    let cases: [(&[u8], _); 7] = [
         (b" \n\n", "no secret found; create a secret with `quorate util secret"),
         (&OLD.as_bytes()[..31], "line 1 has fewer than 32 characters; create"),
         (&"ä".repeat(31).into_bytes(), "line 1 has fewer"),
         (&[0xff; 40], "not a text file; create"),
+        (b"\xff\xfea\0b\0\r\0\n\0", "the text is in UTF-16, not UTF-8; create"),
         (b"\n# the secret of the cluster in the basement", "line 2 looks like a comment"),
         (&lines(9), "more than 8 secrets"),
     ];
