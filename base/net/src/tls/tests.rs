@@ -602,7 +602,7 @@ fn errors_for_invalid_files_name_the_flag_and_the_file() {
 fn an_unsupported_certificate_is_not_blamed_on_its_key() {
     let ours = Authority::new("ours");
     let transport = ours.sign("m1", &["127.0.0.1"], 1);
-    let mut extension = rcgen::CustomExtension::from_oid_content(&[2, 999, 1], vec![5, 0]);
+    let mut extension = rcgen::CustomExtension::from_oid_content(&[1, 3, 9999], vec![5, 0]);
     extension.set_criticality(true);
     let mut params = CertificateParams::new(Vec::new()).unwrap();
     params.custom_extensions.push(extension);
@@ -612,7 +612,7 @@ fn an_unsupported_certificate_is_not_blamed_on_its_key() {
     std::fs::write(ours.path("m1.key"), key.serialize_pem()).unwrap();
     let error = Tls::check(&settings(transport)).expect_err("refused").to_string();
     assert!(error.starts_with("--peer-cert-file: "), "{error}");
-    assert!(error.contains("critical extension 2.999.1") && !error.contains("m1.key"), "{error}");
+    assert!(error.contains("critical extension 1.3.9999") && !error.contains("m1.key"), "{error}");
 }
 
 /// TLS-5
