@@ -23,7 +23,8 @@ fn the_commands_take_the_member_from_the_config_file() {
         run(Command::new(PROGRAM).args(args).envs(variables).current_dir(&dir))
     };
 
-    let text = quorate(&["restore", "--from", SNAPSHOT, "--without-leased-keys"]).success();
+    let restore = ["restore", "--from", SNAPSHOT, "--without-leased-keys", "--bump-revision=0"];
+    let text = quorate(&restore).success();
     for part in ["--config-file=config.yaml", "Created data", "all 2 members", "--name=m1"] {
         assert!(text.contains(part), "{text}");
     }

@@ -371,7 +371,7 @@ fn a_tiny_size_never_passes_in_silence() {
 
 #[test]
 fn a_choice_ignores_case_and_its_error_lists_the_valid_words() {
-    let others = ["log-level", "auto-compaction-mode", "tls-min-version", "cipher-suites"];
+    let others = ["log-level", "auto-compaction-mode"];
     for flag in config::flags() {
         if !matches!(flag.kind, Kind::Choice(_) | Kind::Bool) && !others.contains(&flag.name) {
             continue;
@@ -383,6 +383,13 @@ fn a_choice_ignores_case_and_its_error_lists_the_valid_words() {
         let error = serve("other").unwrap_err().to_string();
         assert!(error.contains(word), "{error}");
     }
+    assert!(refusal(&["--tls-min-version=other"], &[]).0.contains("TLS1.3"));
+    let min_version = |flag| served(&[flag], &[]).0.tls.min_version;
+    assert_eq!(min_version("--tls-min-version=tls1.3"), min_version("--tls-min-version=TLS1.3"));
+    let suite = "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256";
+    let (config, _) = served(&["--cipher-suites", &suite.to_lowercase()], &[]);
+    assert_eq!(config.tls.cipher_suites, [suite]);
+    assert!(refusal(&["--cipher-suites=other"], &[]).0.contains(suite));
 }
 
 #[test]
