@@ -18,6 +18,7 @@ use jsonwebtoken::{
     get_current_timestamp,
 };
 use quorate_net::tls::{Pem, rsa_private_key};
+use quorate_secret::Secret;
 use rustls::pki_types::PrivateKeyDer;
 use serde_json::{Value, json};
 
@@ -121,8 +122,8 @@ fn read<T>(
     method: Algorithm,
     parse: fn(Algorithm, &[u8]) -> KeyResult<T>,
 ) -> Result<T, KeyError> {
-    let bytes = std::fs::read(file).map_err(|reason| key_error(file, reason))?;
-    parse(method, &bytes).map_err(|reason| key_error(file, reason))
+    let secret = Secret::read(file).map_err(|reason| key_error(file, reason))?;
+    parse(method, secret.bytes()).map_err(|reason| key_error(file, reason))
 }
 
 fn key_error(file: &Path, reason: impl ToString) -> KeyError {

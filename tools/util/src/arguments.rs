@@ -6,7 +6,8 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use clap::builder::Resettable;
-use clap::{Args, Id, Parser, Subcommand, ValueEnum};
+use clap::builder::{PathBufValueParser, TypedValueParser as _};
+use clap::{Args, Id, Parser, Subcommand, ValueEnum, ValueHint};
 use clap_complete::Shell;
 use quorate_backup::KeyFile;
 use quorate_backup_io::Location;
@@ -363,8 +364,9 @@ pub struct Restore {
     #[arg(long)]
     pub continue_backup: bool,
     /// Key file for an encrypted backup.
-    #[arg(long, value_name = "FILE")]
-    pub backup_key_file: Option<PathBuf>,
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::AnyPath)]
+    #[arg(value_parser = PathBufValueParser::new().map(KeyFile::new))]
+    pub backup_key_file: Option<KeyFile>,
     /// The new cluster's --backup-to. For a trial, pass an empty value.
     ///
     /// A trial also needs a new --data-dir. A restore that prints a plan refuses any other value
@@ -411,7 +413,7 @@ impl Restore {
 
     /// The backup at `url`, with this command's key.
     pub(crate) fn location(&self, url: &str) -> Location {
-        Location { url: url.to_owned(), key_file: self.backup_key_file.clone().map(KeyFile::new) }
+        Location { url: url.to_owned(), key_file: self.backup_key_file.clone() }
     }
 
     /// What the operator does next with member `name` of a new cluster of `size` members.

@@ -158,7 +158,7 @@ fn restore_cluster(
         restore: Some(at),
         timeline: command.timeline.map(|id| id.to_string()),
         from: from.map(absolute).into_iter().collect(),
-        key_file: key_file.map(|file| absolute(&file.to_string_lossy())),
+        key_file: key_file.map(|file| absolute(&file.path().to_string_lossy())),
         backup_to: backup_to.map(normalize_location),
         omits_auth: member.without_auth,
         keeps_leased_keys: command.with_leased_keys,

@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 use std::{fs, io};
 
+use quorate_backup::KeyFile;
 use quorate_daemon::config::{
     self, Config, EnvironmentFile, ParsedFlags, Record, Variables, host_name,
 };
@@ -251,7 +252,8 @@ impl ServerSettings {
             }
         }
         if member.backup_key_file.is_none() {
-            member.backup_key_file = values.remove("backup-key-file").map(PathBuf::from);
+            member.backup_key_file =
+                values.remove("backup-key-file").map(|path| KeyFile::new(path.into()));
         }
         Ok(())
     }
