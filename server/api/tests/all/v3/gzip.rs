@@ -146,11 +146,11 @@ fn gzip_does_not_get_around_the_size_limit_or_the_login() {
 fn gzip_requests_that_exceed_the_memory_are_refused() {
     block_on(async {
         let member = Member::start_with(|config| {
-            config.member.memory_limit_bytes = Some(64 << 20);
+            config.member.memory_limit_bytes = Some(32 << 20);
             config.member.max_request_bytes = 32 << 20;
         });
         let member = member.await;
-        // Within the size limit, but its buffer cannot double to that size.
+        // Within the size limit, but larger than the pool.
         let bomb = flagged(&gzip(&vec![0; 1 << 20]).repeat(32));
         for (code, message) in join_all([PUT, WATCH].map(|path| call(&member, path, &bomb))).await {
             assert_eq!(code, 8, "{message}");
