@@ -6,7 +6,7 @@ use crate::{Bounds, Histogram};
 
 /// Metrics in Prometheus' text format, version 0.0.4.
 ///
-/// Names, help texts and label values are not escaped, so they must not contain text from clients.
+/// The value of a label may be any text. Names and help texts are not escaped.
 pub struct Text {
     text: String,
     /// The name of the current metric.
@@ -46,10 +46,24 @@ impl Text {
         self.text.extend([&self.name, suffix]);
         for (at, (label, text)) in labels.iter().enumerate() {
             let open = if at == 0 { '{' } else { ',' };
-            write!(self.text, "{open}{label}=\"{text}\"").expect(WRITES);
+            write!(self.text, "{open}{label}=").expect(WRITES);
+            self.push_label_value(text);
         }
         let close = if labels.is_empty() { "" } else { "}" };
         writeln!(self.text, "{close} {value}").expect(WRITES);
+    }
+
+    /// Appends a value in quotes. The format has only these escapes, and refuses any other.
+    fn push_label_value(&mut self, value: &str) {
+        self.text.push('"');
+        for character in value.chars() {
+            match character {
+                '\\' | '"' => self.text.extend(['\\', character]),
+                '\n' => self.text.push_str("\\n"),
+                _ => self.text.push(character),
+            }
+        }
+        self.text.push('"');
     }
 
     /// Adds a counter, which never decreases.
@@ -98,5 +112,18 @@ impl Text {
     /// The whole text.
     pub fn into_string(self) -> String {
         self.text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_text_is_a_valid_label_value() {
+        let mut text = Text::new("");
+        text.info("m", &[("kind", r"caf\xc3\xa9"), ("name", "é\"} 1\nforged")]);
+        let sample = r#"m{kind="caf\\xc3\\xa9",name="é\"} 1\nforged"} 1"#;
+        assert_eq!(text.into_string().lines().skip(2).collect::<Vec<_>>(), [sample]);
     }
 }
