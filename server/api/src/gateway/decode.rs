@@ -19,6 +19,8 @@ use crate::grpc::limits::check_received;
 /// Maximum nesting depth of messages. The services have about the same limit.
 const MAX_DEPTH: usize = 90;
 const MAX_REASON_BYTES: usize = 1 << 10;
+/// The number of the field `TTL` in `LeaseGrantRequest`.
+const TTL_NUMBER: u32 = 1;
 
 /// The memory that [`message`] needs for a text of `len` bytes, at most.
 pub(super) fn memory_bytes(len: usize, limit: usize) -> u64 {
@@ -139,6 +141,11 @@ impl<'a> Decoder<'a> {
                 if is_write(descriptor) {
                     return Err(self.error_at(name, &format!("unknown field {}", name.raw)));
                 }
+                let is_ttl = descriptor.name() == "LeaseGrantRequest"
+                    && unescaped.eq_ignore_ascii_case("ttl");
+                if is_ttl && !set_fields.contains(&TTL_NUMBER) {
+                    self.misspelled_ttl();
+                }
                 self.skip();
                 continue;
             };
@@ -154,6 +161,14 @@ impl<'a> Decoder<'a> {
             self.check_oneof(name, &field, &set_fields)?;
             set_fields.push(field.number());
             self.field(&field, depth)?;
+        }
+    }
+
+    /// Uses the value of a `ttl`, unless a `TTL` follows. etcd would grant its shortest lease. It
+    /// is never an error, because clients may send any unknown field.
+    fn misspelled_ttl(&mut self) {
+        if let Some(ttl) = scalar::value(self.peek().raw, &Kind::Int64) {
+            put_scalar(&mut self.out, TTL_NUMBER, &ttl);
         }
     }
 
@@ -344,6 +359,21 @@ mod tests {
         let compare = |target| Compare { target_union: Some(target), ..Compare::default() };
         let expected = [compare(TargetUnion::Version(0)), compare(TargetUnion::Value("".into()))];
         assert_eq!(request.compare, expected);
+    }
+
+    #[test]
+    fn a_lease_gets_a_ttl_that_is_written_in_lower_case() {
+        for (text, ttl) in [
+            (r#"{"ttl":60}"#, 60),
+            (r#"{"Ttl":"60"}"#, 60),
+            (r#"{"ttl":60,"TTL":5}"#, 5),
+            (r#"{"TTL":5,"ttl":60}"#, 5),
+            (r#"{"ttl":{"unit":"s"},"other":1}"#, 0),
+        ] {
+            let request: quorate_proto::etcdserverpb::LeaseGrantRequest =
+                read("LeaseGrantRequest", text).expect("a request");
+            assert_eq!(request.ttl, ttl, "{text}");
+        }
     }
 
     #[test]
