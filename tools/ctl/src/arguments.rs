@@ -7,6 +7,9 @@ use bytes::Bytes;
 use quorate_client::cli::failure::Failure;
 use quorate_client::prefix_end;
 
+/// etcdctl ignores a third key, so the command would not do what was meant.
+pub(crate) const THIRD_KEY: &str = "too many arguments: pass one key, or a key and a range end";
+
 /// A key, a range of keys, or all keys with a prefix.
 #[derive(clap::Args)]
 pub(crate) struct Keys {
@@ -47,7 +50,8 @@ impl Keys {
             _ if self.prefix && self.from_key => Err(Failure::arguments(conflict)),
             [key] if is_open => Ok(open_range(bytes(key), self.prefix)),
             [key] => Ok((bytes(key), Bytes::new())),
-            [key, end, ..] if !is_open => Ok((bytes(key), bytes(end))),
+            [key, end] if !is_open => Ok((bytes(key), bytes(end))),
+            [_, _, _, ..] if !is_open => Err(Failure::arguments(THIRD_KEY)),
             _ => Err(Failure::arguments(second_key)),
         }
     }

@@ -1,10 +1,11 @@
 //! What etcdctl does with more arguments than a command takes: it has an error text for most
-//! commands, and ignores them for the others.
+//! commands, and ignores them for the others. There, we print a warning.
 
 use std::ffi::OsString;
 
 use clap::{Arg, ArgMatches, Command};
 use quorate_client::cli::failure::Failure;
+use quorate_client::cli::note;
 
 const ID: &str = "extra";
 
@@ -81,10 +82,11 @@ pub(crate) fn check(mut matches: &ArgMatches, line: &[OsString]) -> Result<(), F
         let text = "bad number of arguments (found separator --, but no commands)";
         return Err(Failure::arguments(text));
     }
-    let Some(mut text) = error_text(&path) else {
+    let Ok(Some(extra)) = matches.try_get_many::<String>(ID) else {
         return Ok(());
     };
-    let Some(extra) = matches.get_many::<String>(ID) else {
+    let Some(mut text) = error_text(&path) else {
+        note!("warning: {path} takes no arguments, and ignores them");
         return Ok(());
     };
     if path == "member add" {

@@ -16,6 +16,7 @@ mod context;
 mod extra_arguments;
 mod from_backup;
 mod help;
+mod input;
 mod message;
 mod print;
 mod prompt;
@@ -24,7 +25,7 @@ use std::io::Write as _;
 use std::process::ExitCode;
 
 use quorate_client::cli::failure::Failure;
-use quorate_client::cli::runtime;
+use quorate_client::cli::{note, runtime};
 
 pub use cli::command as command_line;
 
@@ -33,8 +34,7 @@ pub fn main() -> ExitCode {
     let done = match cli::parse(std::env::args_os().collect()) {
         Ok(cli) => run(cli),
         Err(error) if error.use_stderr() && !cli::is_help(&error) => {
-            // An error here cannot be reported.
-            let _ = error.print();
+            error.to_string().lines().for_each(|line| note!("{line}"));
             return ExitCode::from(if cli::is_extra_argument(&error) { 128 } else { 1 });
         }
         Err(help) => write!(std::io::stdout(), "{}", help.render()).map_err(Failure::from),

@@ -48,7 +48,9 @@ scripts!(etcdctl_cluster, "cluster", V3_4: one_view, three, users);
 scripts!(quoratectl_v3, "v3", V3_7: command_lines, compaction, del, endpoint, formats, get, get_revision, get_sorted, lease, lease_expiry, member, member_add, put, recipes, txn, txn_limits, user_and_role_commands, users, watch, watch_live);
 scripts!(quoratectl_v3_7, "v3.7", V3_7: arguments, formats);
 scripts!(quoratectl_cluster, "cluster", V3_7: one_view, three, users);
-scripts!(quoratectl_ours, "ours", V3_7: endpoints, inspect, lost_lock, paused_holder, reboot_lock, undo);
+scripts!(quoratectl_ours, "ours", V3_7:
+    endpoints, inspect, leftover_input, lost_lock, paused_holder, reboot_lock, undo
+);
 scripts!(quoratectl_ours_cluster, "ours/cluster", V3_7: doctor);
 
 fn name_of(script: &Path) -> String {

@@ -59,7 +59,11 @@ impl Put {
             }
             [] => None,
             [_] => Some(read()?).filter(|value| !value.is_empty()),
-            [_, value, ..] => Some(bytes(value)),
+            [_, value] => Some(bytes(value)),
+            [_, _, _, ..] => {
+                let text = "put takes one key and one value: put a value with spaces in quotes";
+                return Err(Failure::arguments(text));
+            }
         };
         let error = "put command needs 1 argument and input from stdin or 2 arguments";
         let value = required(value, error)?;

@@ -1,6 +1,5 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::io::BufRead as _;
 
 use quorate_client::Watcher;
 use quorate_client::cli::failure::Failure;
@@ -13,8 +12,9 @@ use quorate_proto::mvccpb::event::EventType;
 
 use super::get::resolve;
 use super::words;
-use crate::arguments::{bytes, open_range};
+use crate::arguments::{THIRD_KEY, bytes, open_range};
 use crate::context::Context;
+use crate::input;
 use crate::message::{json, quoted, string};
 use crate::print::{Format, Printer, Text};
 
@@ -65,6 +65,9 @@ impl Watch {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let mut watcher = Watcher::new(&context.client);
         if self.interactive {
+            if self.has_arguments() {
+                note!("warning: --interactive ignores these arguments: put them on a `watch` line");
+            }
             return interact(context, watcher).await;
         }
         watcher.add(self.request(context).await?);
@@ -83,6 +86,12 @@ impl Watch {
             }
             run_for_each(&self.command, &response)?;
         }
+    }
+
+    fn has_arguments(&self) -> bool {
+        let Self { keys, prefix, rev, prev_kv, progress_notify, interactive: _, command } = self;
+        let has_flags = *prefix || *prev_kv || *progress_notify || *rev != Moment::default();
+        has_flags || !keys.is_empty() || !command.is_empty()
     }
 
     async fn request(&self, context: &Context) -> Result<WatchCreateRequest, Failure> {
@@ -109,7 +118,8 @@ impl Watch {
                 return Err(Failure::arguments(text));
             }
             [key] => (bytes(key), bytes::Bytes::new()),
-            [key, end, ..] => (bytes(key), bytes(end)),
+            [key, end] => (bytes(key), bytes(end)),
+            [_, _, _, ..] => return Err(Failure::arguments(THIRD_KEY)),
         };
         let revision = resolve(context, &key, &range_end, self.rev).await?;
         Ok(WatchCreateRequest {
@@ -125,11 +135,7 @@ impl Watch {
 }
 
 async fn interact(context: &Context, mut watcher: Watcher) -> Result<(), Failure> {
-    let (sender, mut lines) = tokio::sync::mpsc::unbounded_channel();
-    std::thread::spawn(move || {
-        let mut lines = std::io::stdin().lock().split(b'\n').map_while(Result::ok);
-        lines.try_for_each(|line| sender.send(line))
-    });
+    let mut lines = input::lines();
     let mut commands = BTreeMap::new();
     loop {
         tokio::select! {
@@ -137,7 +143,7 @@ async fn interact(context: &Context, mut watcher: Watcher) -> Result<(), Failure
                 let Some(line) = line else {
                     return Err(Failure::input("error reading watch request line: EOF"));
                 };
-                match parse(context, &line).await {
+                match parse(context, line?.trim_ascii_end()).await {
                     Ok(Some((request, command))) => {
                         commands.insert(watcher.add(request), command);
                     }
@@ -165,7 +171,7 @@ async fn parse(
 ) -> Result<Option<(WatchCreateRequest, Vec<OsString>)>, Failure> {
     let line = String::from_utf8_lossy(bytes);
     let invalid = |reason: &str| Failure::input(format!("Invalid command {line} ({reason})"));
-    match line.split_whitespace().next() {
+    match line.to_ascii_lowercase().split_whitespace().next() {
         Some("watch" | "progress") => {}
         Some(_) => return Err(invalid("only support watch")),
         None => {

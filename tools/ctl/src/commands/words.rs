@@ -14,7 +14,11 @@ use quorate_client::cli::flags::with_go_booleans;
 pub(super) fn command<T: Subcommand>(line: &[u8]) -> Result<T, Failure> {
     let command = T::augment_subcommands(Command::new("line").infer_subcommands(true));
     let command = with_go_booleans(command.no_binary_name(true).args_override_self(true));
-    let matches = command.try_get_matches_from(words(line)?);
+    let mut words = words(line)?;
+    if let Some(name) = words.first_mut() {
+        name.make_ascii_lowercase();
+    }
+    let matches = command.try_get_matches_from(words);
     let parsed = matches.and_then(|matches| T::from_arg_matches(&matches));
     // Keep only the first line: the usage text after it describes a program, not a line of input.
     parsed.map_err(|error| {
@@ -42,6 +46,10 @@ fn words(line: &[u8]) -> Result<Vec<OsString>, Failure> {
                 (word.to_vec(), rest)
             }
         };
+        if rest.first().is_some_and(|next| !next.is_ascii_whitespace()) {
+            let text = "text follows a closing quote: escape the quotes inside a value as \\\"";
+            return Err(Failure::input(text));
+        }
         words.push(OsString::from_vec(word));
         rest = rest.trim_ascii_start();
     }
@@ -113,7 +121,7 @@ mod tests {
     fn words_are_split_and_unquoted() {
         let read = words(r#" put 'a "b"' "c\n\x41é\u00e9\101" --x=y "#.as_bytes()).unwrap();
         assert_eq!(read, ["put", "a \"b\"", "c\nAééA", "--x=y"]);
-        for broken in ["'a", "\"a", r#""\q""#, r#""\x4"#, r#""\"#] {
+        for broken in ["'a", "\"a", "'a'b", r#""{"a":1}""#, r#""\q""#, r#""\x4"#, r#""\"#] {
             assert!(words(broken.as_bytes()).is_err(), "{broken}");
         }
     }
