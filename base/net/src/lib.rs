@@ -51,6 +51,6 @@ pub use open::{
 pub use pacer::PacedWaker;
 pub use port::{CallResponse, Handler, Parsed, Port};
 pub use recent::RecentErrors;
-pub use redact::{redact, redact_arguments};
+pub use redact::{has_secret_url, redact, redact_arguments};
 pub use threads::{ClientThreads, runtime};
 pub use url::{ListenUrl, Scheme, Url, UrlError};

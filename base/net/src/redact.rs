@@ -1,4 +1,10 @@
-//! Removes the secrets that URLs and command lines can contain from text for logs and statuses.
+//! Removes the secrets that URLs and command lines can contain.
+//!
+//! Keys, names and paths can look like URLs, so no printer or log filters its finished text.
+//!
+//! REDACT-1: no message has the user information or the query of a URL. [`crate::Url`] has neither.
+//!     Other settings with such a URL are refused ([`has_secret_url`]), or redacted where they are
+//!     formatted. So are rejected values, and the messages of libraries.
 
 use std::borrow::Cow;
 
@@ -18,6 +24,18 @@ pub fn redact(text: &str) -> Cow<'_, str> {
         push_text(rest, &mut out);
     }
     out.into()
+}
+
+/// Whether `value` contains a network URL with user information or a query.
+pub fn has_secret_url(value: &str) -> bool {
+    value.match_indices("://").any(|(position, separator)| {
+        let is_path =
+            ["file", "unix", "unixs"].iter().any(|name| value[..position].ends_with(name));
+        let url = &value[position + separator.len()..];
+        let mut masked = String::new();
+        let rest = push_url(url, &mut masked);
+        !is_path && masked + rest != url
+    })
 }
 
 /// As [`redact`] for each argument. Also masks the values of flags that take a password.
@@ -120,6 +138,16 @@ mod tests {
             "http://h:port",
         ] {
             assert_eq!(redact(text), text);
+        }
+    }
+
+    #[test]
+    fn only_network_urls_have_secrets() {
+        for value in ["https://token@h", "s3://b/p?signature=s", "a,http://h:1,http://u:s@h:1"] {
+            assert!(has_secret_url(value), "{value}");
+        }
+        for value in ["/12:00@prod.db", "file:///a@b?c", "s3://b/12:00@prod", "http://[::1]:1"] {
+            assert!(!has_secret_url(value), "{value}");
         }
     }
 

@@ -3,17 +3,19 @@
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use crate::redact::redact;
+
 /// Why a text is not a URL that a member can use. The texts are etcd's.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum UrlError {
     /// The scheme is unknown or missing.
-    #[error("URL scheme must be http, https, unix, or unixs: {0}")]
+    #[error("URL scheme must be http, https, unix, or unixs: {}", redact(.0))]
     Scheme(String),
     /// The host or port is missing or invalid.
-    #[error("URL address does not have the form \"host:port\": {0}")]
+    #[error("URL address does not have the form \"host:port\": {}", redact(.0))]
     Address(String),
     /// Something follows the port.
-    #[error("URL must not contain a path: {0}")]
+    #[error("URL must not contain a path: {}", redact(.0))]
     Path(String),
     /// A unix socket without a path.
     #[error("URL must contain the path of a unix socket: {0}")]
@@ -271,13 +273,22 @@ mod tests {
             ("http://[::1:2379", "URL address does not have the form \"host:port\""),
             ("http://a:70000", "URL address does not have the form \"host:port\""),
             ("http://a:+1", "URL address does not have the form \"host:port\""),
-            ("http://u@a:1", "URL address does not have the form \"host:port\""),
             ("http://a:1/x", "URL must not contain a path"),
-            ("http://a:1?q", "URL must not contain a path"),
             ("unix://", "URL must contain the path of a unix socket"),
         ] {
             let error = Url::parse(text).expect_err("refused").to_string();
             assert_eq!(error, format!("{reason}: {text}"));
+        }
+    }
+
+    #[test]
+    fn redact_1_a_url_with_a_login_or_a_query_is_refused_without_showing_it() {
+        for (text, error) in [
+            ("http://u@a:1", "URL address does not have the form \"host:port\": http://***@a:1"),
+            ("http://a:1?q", "URL must not contain a path: http://a:1?***"),
+            ("u:s@a:1", "URL scheme must be http, https, unix, or unixs: u:***@a:1"),
+        ] {
+            assert_eq!(Url::parse(text).unwrap_err().to_string(), error);
         }
     }
 

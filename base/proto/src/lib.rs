@@ -35,6 +35,9 @@ pub mod shell;
 pub mod size;
 
 #[warn(missing_docs, clippy::all)]
+pub mod text;
+
+#[warn(missing_docs, clippy::all)]
 pub mod time;
 
 pub use reason::Reason;

@@ -80,7 +80,7 @@ fn remove_secrets(message: &str, variables: &[(String, String)]) -> String {
             message = message.replace(value, "***");
         }
     }
-    message
+    quorate_net::redact(&message).into_owned()
 }
 
 #[cfg(test)]
@@ -94,5 +94,11 @@ mod tests {
                        </Message><Token-0>from the role</Token-0></Error>";
         let cleaned = remove_secrets(message, &variables);
         assert_eq!(cleaned, "400: ExpiredToken: *** is old");
+    }
+
+    #[test]
+    fn redact_1_messages_lose_the_logins_and_queries_of_urls() {
+        let message = "PUT https://h/p?sig=hunter22 through http://ann:hunter22@proxy:1";
+        assert_eq!(remove_secrets(message, &[]), "PUT https://h/p?*** through http://***@proxy:1");
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use quorate_kubernetes::{DEFAULT_ROOT, ObjectKey};
 use quorate_proto::inspect::RecoverRequest;
+use quorate_proto::shell;
 
 use crate::query::{MAX_PATTERNS, ObjectPattern, Query};
 
@@ -157,10 +158,10 @@ impl Selection {
     pub(crate) fn flag_for_dependents(&self, key: &[u8]) -> Option<String> {
         let object = self.parse(key)?;
         if is_namespace(object) {
-            return Some(format!("--namespace {}", object.name));
+            return Some(format!("--namespace {}", shell::quote(object.name)));
         }
         let (resource, group) = object.name.split_once('.')?;
-        Some(format!("--prefix {}/{group}/{resource}/", self.root))
+        Some(format!("--prefix {}", shell::quote(&format!("{}/{group}/{resource}/", self.root))))
     }
 
     pub(crate) fn namespace_key(&self, name: &str) -> Bytes {

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_proto::inspect::{KeyDifference, Version};
-use quorate_proto::shell::quote;
+use quorate_proto::shell;
 use quorate_store::command::{Blob, Compare, DeleteRange, Op, Operand, Put, Relation};
 use quorate_store::tree::View;
 use quorate_store::{Change, Key, KeyKind, KeyRange, KeyVersion, Revision, Store, ValueError};
@@ -348,15 +348,15 @@ impl UndoneObjects {
 
     /// The command that recovers them as they were at `revision`; empty if there are none.
     pub fn recover_command(&self, revision: Revision) -> String {
-        let (words, warning): (Vec<&[u8]>, _) = match self.keys.len() {
-            0 => return String::new(),
-            1..=MAX_NAMED_OBJECTS => (self.keys.iter().map(|key| &key[..]).collect(), ""),
-            _ => (vec![b"--prefix", &self.prefix], PREFIX_WARNING),
-        };
-        let words: Vec<_> =
-            words.iter().map(|word| quote(&String::from_utf8_lossy(word))).collect();
-        let words = words.join(" ").replace(char::is_control, "\u{fffd}");
-        format!("quoratectl recover {words} --at {revision} --apply{warning}")
+        let flags = format!("--at {revision} --apply");
+        match self.keys.len() {
+            0 => String::new(),
+            1..=MAX_NAMED_OBJECTS => shell::command("quoratectl recover", &self.keys, &flags),
+            _ => {
+                shell::command("quoratectl recover --prefix", &[&self.prefix], &flags)
+                    + PREFIX_WARNING
+            }
+        }
     }
 }
 

@@ -102,9 +102,9 @@ impl ObjectKey<'_> {
 /// The arguments that name the object for kubectl, and for `quoratectl recover`.
 impl fmt::Display for ObjectKey<'_> {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{}", self.kubectl_name().escape_debug())?;
+        write!(out, "{}", self.kubectl_name())?;
         match self.namespace {
-            Some(namespace) => write!(out, " -n {}", namespace.escape_debug()),
+            Some(namespace) => write!(out, " -n {namespace}"),
             None => Ok(()),
         }
     }

@@ -125,7 +125,7 @@ pub(crate) fn quoted(text: &str) -> String {
 
 /// Excludes control characters, Unicode's line breaks, and what changes the direction of text.
 fn is_printable(c: char) -> bool {
-    let is_special = matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    let is_special = matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
     !c.is_control() && !is_special && !matches!(c, '\u{feff}' | '\u{fffe}' | '\u{ffff}')
 }
 

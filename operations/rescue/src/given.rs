@@ -128,8 +128,8 @@ pub fn explain(error: &BackupError, catalog: &Catalog) -> String {
         error,
         BackupError::NotCovered(_) | BackupError::UnknownTime(UnknownTime::BeforeHistory)
     ) {
-        let periods = catalog.describe_periods();
-        return format!("{error}: choose another --at or --timeline\n{periods}");
+        let periods = catalog.describe_periods().replace('\n', "; ");
+        return format!("{error}: choose another --at or --timeline ({periods})");
     }
     error.to_string()
 }

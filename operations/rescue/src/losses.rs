@@ -5,6 +5,7 @@ use std::fmt;
 
 use quorate_log::FoundEntry;
 use quorate_planted::planted;
+use quorate_proto::text::escape;
 use quorate_store::command::{Op, Txn};
 use quorate_store::{Command, Difference, KeyEnd, KeyRange, Operation, StatePart, Store};
 
@@ -283,9 +284,9 @@ impl fmt::Display for Items {
         if self.lines.is_empty() {
             return Ok(());
         }
-        writeln!(out, "{}:", self.heading)?;
+        writeln!(out, "{}:", escape(&self.heading))?;
         let max = if self.are_lost { MAX_PRINTED_LOSSES } else { MAX_PRINTED };
-        self.lines.iter().take(max).try_for_each(|line| writeln!(out, "  {line}"))?;
+        self.lines.iter().take(max).try_for_each(|line| writeln!(out, "  {}", escape(line)))?;
         match self.lines.len().saturating_sub(max) {
             0 => Ok(()),
             more => writeln!(out, "  and {more} more"),

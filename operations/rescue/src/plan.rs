@@ -10,6 +10,8 @@ use std::fmt;
 use quorate_backup::Folder;
 use quorate_member::Advice;
 use quorate_planted::planted;
+use quorate_proto::shell::quote;
+use quorate_proto::text::escape;
 use quorate_store::{Ancestor, Ancestry, Key, MemberInfo, Replaced, Timeline};
 
 use crate::locks::{self, Locks, StaleLocks};
@@ -38,7 +40,8 @@ pub enum Refusal {
     /// The operator must choose one of the timelines with these names.
     #[error(
         "the sources have different timelines, which cannot be merged. To see what keeping one of \
-         them loses, repeat the command with --timeline={}", .0.join(" or --timeline=")
+         them loses, repeat the command with --timeline={}",
+        .0.iter().map(|name| quote(name)).collect::<Vec<_>>().join(" or --timeline=")
     )]
     Fork(Vec<String>),
     /// No timeline with a state has a source of this name.
@@ -48,7 +51,7 @@ pub enum Refusal {
     #[error(
         "the backup may have had newer writes than any source: {folder}. Its objects are missing \
          or damaged, or the store does not list them. If the location is a copy, wait until it is \
-         complete. To give those writes up, repeat the command with --timeline={kept}"
+         complete. To give those writes up, repeat the command with --timeline={}", quote(.kept)
     )]
     LostUploads {
         /// Describes the folder.
@@ -103,8 +106,8 @@ pub enum Refusal {
     Begun(String),
     /// The operator has not named these members as lost.
     #[error(
-        "the data of {0} is missing. Start those servers, or confirm that they are lost with \
-         --lost={0}"
+        "the data of {names} is missing. Start those servers, or confirm that they are lost with \
+         --lost={word}", names = .0, word = quote(.0)
     )]
     Unnamed(String),
     /// The operator has not named these servers, which have a leader.
@@ -539,11 +542,14 @@ impl Planner<'_> {
         let summary = Summary::of(&rebuilt.state_machine);
         let keys = rebuilt.current_keys().filter(|key| !plan.omitted.contains(*key)).count();
         plan.lines.push(format!(
-            "Result: the timeline of {}, up to {}, with {keys} {}.\nThe new cluster starts on {} \
-             at revision {}, with compacted history. Leases get their full TTL, and logins end.",
+            "Result: the timeline of {}, up to {}, with {keys} {}.",
             chosen.name,
             report::moment(&summary),
             if keys == 1 { "key" } else { "keys" },
+        ));
+        plan.lines.push(format!(
+            "The new cluster starts on {} at revision {}, with compacted history. Leases get their \
+             full TTL, and logins end.",
             self.survey.local().server.name,
             plan.revision
         ));
@@ -729,7 +735,7 @@ impl Planner<'_> {
             return Err(Refusal::OutdatedPlan(id.clone()));
         }
         // The older commands count all missing members as lost.
-        if *mode == Mode::Rescue && !plan.missing.iter().all(|name| lost.contains(name)) {
+        if *mode == Mode::Rescue && !plan.missing.iter().all(|name| is_listed(name, lost)) {
             return Err(Refusal::Unnamed(plan.missing.join(",")));
         }
         if planted!(ForcesDespiteLeader) {
@@ -738,11 +744,16 @@ impl Planner<'_> {
         if planted!(StopsUnnamedServers) {
             return Ok(());
         }
-        if !plan.working.iter().all(|name| is_from_plan && stop.contains(name)) {
+        if !plan.working.iter().all(|name| is_from_plan && is_listed(name, stop)) {
             return Err(Refusal::HasLeader(plan.working.join(",")));
         }
         Ok(())
     }
+}
+
+/// Whether the values of a flag contain a name. The flag splits a name that has commas.
+fn is_listed(name: &str, values: &[String]) -> bool {
+    format!(",{},", values.join(",")).contains(&format!(",{name},"))
 }
 
 /// Whether a state has members, none of which is at one of these peer URLs.
@@ -755,6 +766,6 @@ fn is_of_other_addresses(rebuilt: &Rebuilt, urls: &BTreeSet<&String>) -> bool {
 impl fmt::Display for Plan {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.items.iter().try_for_each(|items| items.fmt(out))?;
-        self.lines.iter().try_for_each(|line| writeln!(out, "{line}"))
+        self.lines.iter().try_for_each(|line| writeln!(out, "{}", escape(line)))
     }
 }

@@ -108,9 +108,10 @@ pub(crate) fn missing_voters(
     if !unreached.is_empty() {
         lines.push(format!(
             "Before you start the server on {}, run this there with its data directory, or it may \
-             serve the old data:\n  quorate util move-aside --data-dir=DIR",
+             serve the old data:",
             unreached.join(" or ")
         ));
+        lines.push("  quorate util move-aside --data-dir=DIR".to_owned());
     }
     lines
 }

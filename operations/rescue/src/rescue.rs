@@ -7,6 +7,7 @@ use quorate_etcd_files::Options as Changes;
 use quorate_member::{EntryId, Fence};
 use quorate_planted::planted;
 use quorate_proto::shell;
+use quorate_proto::text::escape_lines;
 use quorate_store::{ClusterSize, MemberInfo, Timeline, TimelineId};
 
 use crate::plan::{Plan, Planner, Refusal};
@@ -289,29 +290,35 @@ impl Outcome {
         self.plan.refusal.is_none()
     }
 
-    /// The plan, and what the operator does next.
+    /// The plan, and what the operator does next. Each line is escaped here, because a running
+    /// server sends all of them to the command as one text (PRINT-1).
     pub fn text(&self, settings: &Settings, options: &Options) -> String {
         let Self { plan, fenced, .. } = self;
         let changed = match &fenced[..] {
             [] => "Nothing was changed".to_owned(),
             names => format!("No cluster was created, but {} stay stopped", names.join(", ")),
         };
-        let next = match (&self.cluster, &plan.refusal) {
+        let mut next = match (&self.cluster, &plan.refusal) {
             (Some(cluster), _) => done(cluster, settings, options),
             (None, Some(refusal @ Refusal::Works { advice: Some(advice), .. })) => {
                 let advice = advice.for_directory(&settings.data_dir);
-                format!("{changed}: {refusal}.\nThis server is not one of them. {advice}.")
+                vec![
+                    format!("{changed}: {refusal}."),
+                    format!("This server is not one of them. {advice}."),
+                ]
             }
-            (None, Some(refusal)) => format!("{changed}: {refusal}."),
+            (None, Some(refusal)) => vec![format!("{changed}: {refusal}.")],
             (None, None) => {
                 let command = command(settings, &self.next_options(options));
-                format!("{changed}. To carry out this plan, run:\n  {command}")
+                vec![format!("{changed}. To carry out this plan, run:"), format!("  {command}")]
             }
         };
         // The guides pipe the last line into a shell, and a refusal can quote the names of keys.
         let is_refused = self.cluster.is_none() && !self.is_ok() && options.mode == Mode::Rescue;
-        let last_line = if is_refused { "\nThere is no command to run." } else { "" };
-        format!("{plan}\n{next}{last_line}")
+        if is_refused {
+            next.push("There is no command to run.".to_owned());
+        }
+        format!("{plan}\n{}", escape_lines(next))
     }
 
     /// The options that carry out the plan.
@@ -332,19 +339,23 @@ impl Outcome {
     }
 }
 
-fn done(cluster: &NewCluster, settings: &Settings, options: &Options) -> String {
+fn done(cluster: &NewCluster, settings: &Settings, options: &Options) -> Vec<String> {
     let others = match settings.cluster_size {
         Some(_) => "Empty servers and those that were stopped join it by themselves",
         None => "Without --join, add further members with `quoratectl member add`",
     };
-    let notes: String = cluster.notes.iter().map(|note| format!("Note: {note}.\n")).collect();
+    let mut lines: Vec<_> = cluster.notes.iter().map(|note| format!("Note: {note}.")).collect();
     let action = if options.restore.is_some() { "Restored" } else { "Rescued" };
-    format!(
-        "{notes}{action}: this server is now the only member of a new cluster, at {}. Its old \
-         files were moved aside.\n{others}. If another server cannot join because of its old data, \
-         run `quorate rescue` there: it shows what only that server has, and what to do.",
+    lines.push(format!(
+        "{action}: this server is now the only member of a new cluster, at {}. Its old files were \
+         moved aside.",
         cluster.summary()
-    )
+    ));
+    lines.push(format!(
+        "{others}. If another server cannot join because of its old data, run `quorate rescue` \
+         there: it shows what only that server has, and what to do."
+    ));
+    lines
 }
 
 fn command(settings: &Settings, options: &Options) -> String {

@@ -133,7 +133,7 @@ impl AuditLog {
     }
 
     /// Logs a call that is not a proposed write. `request` describes it, without values and
-    /// passwords. `revision` is the store's revision after the call.
+    /// passwords, and with its URLs redacted. `revision` is the store's revision after the call.
     pub fn call(
         &self,
         client: &Client,
@@ -144,7 +144,7 @@ impl AuditLog {
     ) {
         let mut line = Line::begin(client, call);
         if !request.is_empty() {
-            line.text("request", &quorate_net::redact(request));
+            line.text("request", request);
         }
         self.push_line(client, &line.end(revision, verdict), verdict);
     }

@@ -186,7 +186,7 @@ impl Line {
 
     fn failure(&mut self, outcome: &str, reason: &str) {
         self.text("outcome", outcome);
-        self.text("reason", &quorate_net::redact(reason));
+        self.text("reason", reason);
     }
 
     /// Appends a field that must be escaped, encoded or cut. If it is cut, `NAME_bytes` has its

@@ -23,6 +23,7 @@ mod record;
 #[cfg(test)]
 mod reference;
 mod rules;
+mod secret_urls;
 mod security;
 mod settings;
 mod syntax;
@@ -54,6 +55,7 @@ pub use quorate_member::AutoCompaction;
 pub use quorate_member::join::MAX_CLUSTER_SIZE;
 pub use quorate_node::config::{JwtKeys, LoginConfig, TokenKind};
 pub use record::{Record, host_name};
+pub use secret_urls::check_secret_url;
 pub use settings::Query;
 pub use table::{GROUPS, INERT, flags};
 pub use test_server::parse_test_server;

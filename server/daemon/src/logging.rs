@@ -11,7 +11,9 @@
 //! LOGLINE-1: each line is written whole, with one write to each output.
 //! LOGLINE-2: an output that fails or blocks loses lines; it never blocks or stops the server. Once
 //!           it accepts lines again, a line there gives the number of lost ones.
-//! LOGLINE-3: no line has the user information or the query of a URL, whichever code logs it.
+//! LOGLINE-3: the URLs in a library's message are redacted. Our own messages keep keys and names as
+//!           they are, and redact a URL where they format it (REDACT-1).
+//! LOGLINE-4: a line has no control characters, except the tabs between columns.
 
 mod file;
 
@@ -34,6 +36,7 @@ use tracing_subscriber::reload;
 use self::file::LogFile;
 use crate::config::{Config, LogFormat, LogOutput};
 use quorate_node::metrics::LOST_LOG_LINES;
+use quorate_proto::text::escape;
 use quorate_proto::time::{rfc3339, unix_ms};
 
 /// Maximum number of lines that wait for each output.
@@ -100,7 +103,9 @@ pub fn init(config: &Config) -> Result<(), LoggingError> {
         let backtrace = Backtrace::capture();
         let backtrace = (backtrace.status() == BacktraceStatus::Captured).then_some(backtrace);
         flush();
-        tracing::error!(backtrace = backtrace.map(tracing::field::display), "{panic}");
+        // A library may have panicked.
+        let message = quorate_net::redact(&panic.to_string()).into_owned();
+        tracing::error!(backtrace = backtrace.map(tracing::field::display), "{message}");
         flush();
     }));
     Ok(())
@@ -220,6 +225,7 @@ fn lost_lines(format: LogFormat, count: u64) -> String {
     let fields = Fields {
         message: "log lines were dropped: this output was blocked".to_owned(),
         json: format!(",\"lines\":{count}"),
+        is_from_library: false,
     };
     let caller = concat!("quorate_daemon/logging.rs:", line!());
     written(format, SystemTime::now(), "warn", caller, &fields)
@@ -243,7 +249,7 @@ struct Lines {
 impl<S: Subscriber> Layer<S> for Lines {
     /// Hides messages of libraries below the level of warnings: h2 alone would flood the log.
     fn enabled(&self, metadata: &Metadata<'_>, _: Context<'_, S>) -> bool {
-        metadata.target().starts_with("quorate") || *metadata.level() <= Level::WARN
+        !is_from_library(metadata) || *metadata.level() <= Level::WARN
     }
 
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
@@ -252,10 +258,14 @@ impl<S: Subscriber> Layer<S> for Lines {
     }
 }
 
+fn is_from_library(metadata: &Metadata<'_>) -> bool {
+    !metadata.target().starts_with("quorate")
+}
+
 fn line(format: LogFormat, now: SystemTime, event: &Event<'_>) -> String {
-    let mut fields = Fields::default();
-    event.record(&mut fields);
     let metadata = event.metadata();
+    let mut fields = Fields { is_from_library: is_from_library(metadata), ..Fields::default() };
+    event.record(&mut fields);
     let level = match *metadata.level() {
         Level::ERROR => "error",
         Level::WARN => "warn",
@@ -270,20 +280,21 @@ fn written(
     now: SystemTime,
     level: &str,
     caller: &str,
-    Fields { message, json }: &Fields,
+    Fields { message, json, .. }: &Fields,
 ) -> String {
     let ts = rfc3339(unix_ms(now));
+    let json = escape(json);
     match format {
         LogFormat::Json => {
             let caller = serde_json::Value::from(caller);
-            let message = serde_json::Value::from(message.as_str());
+            let message = escape(serde_json::Value::from(message.as_str()));
             format!(
                 "{{\"level\":\"{level}\",\"ts\":\"{ts}\",\"caller\":{caller},\"msg\":{message}{json}}}\n"
             )
         }
         LogFormat::Console => {
             // Tabs separate columns and newlines separate messages.
-            let message = message.replace(['\n', '\t'], " ");
+            let message = escape(message.replace(['\n', '\t'], " "));
             let mut line = format!("{ts}\t{level}\t{caller}\t{message}");
             if let Some(json) = json.strip_prefix(',') {
                 write!(line, "\t{{{json}}}").expect("writing to a String does not fail");
@@ -299,6 +310,7 @@ fn written(
 struct Fields {
     message: String,
     json: String,
+    is_from_library: bool,
 }
 
 impl Fields {
@@ -308,7 +320,7 @@ impl Fields {
     }
 
     fn push_text(&mut self, field: &Field, text: &str) {
-        let text = quorate_net::redact(text);
+        let text = if self.is_from_library { quorate_net::redact(text) } else { text.into() };
         if field.name() == "message" {
             self.message = text.into_owned();
         } else {
@@ -422,6 +434,17 @@ mod tests {
         });
         assert_eq!(line.matches("https://***@host/path?***").count(), 3);
         assert!(!line.contains("hunter2"), "{line}");
+    }
+
+    #[test]
+    fn logline_4_keys_are_logged_unmasked_and_without_control_characters() {
+        for log_format in [LogFormat::Json, LogFormat::Console] {
+            let [line, _] = log_with(&Config { log_format, ..Config::default() }, |_| {
+                let key = "sip:ann@https://host/page?id=1\u{202e}";
+                tracing::warn!(key, "cannot read {key}");
+            });
+            assert_eq!(line.matches(r"sip:ann@https://host/page?id=1\u202e").count(), 2, "{line}");
+        }
     }
 
     #[test]

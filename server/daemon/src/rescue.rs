@@ -22,6 +22,7 @@ use quorate_member::startup::{Event, Intent};
 use quorate_net::tls::Tls;
 use quorate_node::data_dir::{self, aside};
 use quorate_node::disk::{DirLock, FsDisk};
+use quorate_proto::shell::quote_path;
 use quorate_rescue::{Given, Mode, Options, Outcome, Settings, WriteError};
 use quorate_store::codec::{DecodeError, Read, Wire as _};
 use quorate_store::wire;
@@ -128,7 +129,7 @@ pub fn execute(
         for folder in convert::rename_old_folders(&path)? {
             text += &format!(
                 "\nFiles of an earlier format are in {} instead, where a rescue does not read them.",
-                folder.display()
+                quote_path(&folder)
             );
         }
     }
@@ -152,12 +153,12 @@ fn move_aside(path: &Path) -> Result<String, WriteError> {
         Intent::MovedAside.save(&FsDisk::open(path)?)?;
     }
     let Some(moved) = aside::begin_move(path)? else {
-        return Ok(format!("{} has no member, so nothing was moved.", path.display()));
+        return Ok(format!("{} has no member, so nothing was moved.", quote_path(path)));
     };
     Ok(format!(
         "Moved the member's files to {}. `quorate rescue` still reads them there. Keep them until \
          you know that the cluster has all their data.",
-        moved.display()
+        quote_path(&moved)
     ))
 }
 

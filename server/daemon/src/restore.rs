@@ -103,8 +103,9 @@ pub(crate) fn restore_source(
     let restoration = Restoration::new(settings, plan.cluster_id, first_members, past);
     let cluster = write(plan, path, |journal| {
         let restored = quorate_backup::restore(&location.timeline(timeline), &catalog, at, journal);
-        let restored =
-            restored.map_err(|error| format!("{error}\n{}", catalog.describe_periods()))?;
+        let restored = restored.map_err(|error| {
+            format!("{error} ({})", catalog.describe_periods().replace('\n', "; "))
+        })?;
         // The source may still be written, so comparing with its end could divide the founders.
         restoration.write_backup(restored, journal).map_err(explain_stale_locks)
     })?;

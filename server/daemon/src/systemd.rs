@@ -22,7 +22,7 @@ pub fn notify_ready() {
 /// Shows why the server waits in `systemctl status`. A server that is not ready extends the timeout
 /// of its start instead, so that it stays up for a rescue.
 pub(crate) fn notify_waiting(reason: &str, is_ready: bool) {
-    let status = quorate_net::redact(reason.trim_end()).replace('\n', "; ");
+    let status = quorate_proto::text::escape(reason.trim_end().replace('\n', "; "));
     let status = &status[..status.floor_char_boundary(MAX_STATUS_BYTES)];
     if is_ready {
         notify(&format!("READY=1\nSTATUS={status}\n"));

@@ -16,6 +16,7 @@ use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::error::OTelSdkResult;
 use opentelemetry_sdk::propagation::TraceContextPropagator;
 use opentelemetry_sdk::trace::{Sampler, SdkTracerProvider, SpanData, SpanExporter};
+use quorate_net::redact;
 use tokio::runtime::Runtime;
 
 use crate::config::Traces;
@@ -27,7 +28,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Traces cannot be sent.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot send traces to --distributed-tracing-address: {0}")]
+#[error("cannot send traces to --distributed-tracing-address: {}", redact(&.0.to_string()))]
 pub struct TracesError(Box<dyn Error + Send + Sync>);
 
 /// The process's provider of tracers. Sends the last spans when it is dropped.
@@ -102,7 +103,7 @@ impl Exporter {
             tracing::warn!(
                 collector,
                 lost_spans = lost.count,
-                %error,
+                error = %redact(&error.to_string()),
                 "cannot send traces; requests are not affected"
             );
             *lost = LostSpans { logged_at: Some(Instant::now()), count: 0 };

@@ -1,7 +1,7 @@
 // Shows text from the cluster. It can contain anything: what is invisible or changes the direction
 // is shown escaped.
 
-import { fromBase64, fromText, toHex, toText } from "./bytes.js";
+import { fromBase64, fromText, toText } from "./bytes.js";
 import { html } from "./vendor/preact.js";
 
 /**
@@ -71,10 +71,13 @@ export const fromField = (text, original) => (text === plain(original) ? origina
 export const prefixArguments = (prefix) =>
   `--prefix ${prefix.startsWith("-") ? "-- " : ""}${shellWord(prefix)}`;
 
-/** Bytes as one argument of a shell command. */
+/** Bytes as one argument of a command, for any POSIX shell. `shell.rs` explains the rules. */
 export function shellWord(bytes) {
   if (/^[\w/.:-]+$/.test(bytes)) return bytes;
   const text = toText(bytes);
   if (text !== null && !HIDDEN.test(text)) return `'${text.replaceAll("'", "'\\''")}'`;
-  return `$'${bytes.replace(/[^\w/.:-]/g, (byte) => `\\x${toHex(byte)}`)}'`;
+  if (bytes.includes("\0")) return `"\${nul_byte?cannot be passed to a command}"`;
+  const start = bytes.replace(/\n+$/, "");
+  const format = start.replace(/^-|[^\w/.:-]/g, (byte) => `\\${byte.charCodeAt(0).toString(8).padStart(3, "0")}`);
+  return `"$(printf '${format}')"${`"\${IFS#??}"`.repeat(bytes.length - start.length)}`;
 }

@@ -25,7 +25,6 @@ use quorate_backup::{
 use quorate_backup_io::{Location, ReserveMemory, ScratchDisk};
 use quorate_history::{Archive, ArchivedState, Moment, Visitor, WriteCollector, backup_flags};
 use quorate_net::memory::CallMemory;
-use quorate_net::redact;
 use quorate_node::MemoryBudget;
 use quorate_node::disk::{Disk as _, FsDisk};
 use quorate_proto::shell::quote;
@@ -71,7 +70,7 @@ pub(crate) enum SearchError {
     Stalled,
     #[error("backup search failed: see the member's log")]
     Panicked,
-    #[error("{}", redact(&.0.to_string()))]
+    #[error("{0}")]
     Backup(#[from] BackupError),
 }
 

@@ -7,7 +7,6 @@ use std::time::Duration;
 use quorate_api::grpc::status;
 use quorate_backup::{BackupError, Point};
 use quorate_backup_io::{Location, ReserveMemory};
-use quorate_net::redact;
 use quorate_node::{MemoryBudget, Node};
 use quorate_proto::inspect::{
     BackupCopy, BackupPeriod, BackupPeriodsResponse, BackupsRequest, BackupsResponse,
@@ -86,8 +85,7 @@ impl InspectApi<'_> {
         });
         let response = receiver.await;
         let response = response.map_err(|_| Status::internal("the backup thread panicked"))?;
-        // Errors can contain the backup URL, and that can contain credentials.
-        let failed = |error: BackupError| Status::failed_precondition(redact(&error.to_string()));
+        let failed = |error: BackupError| Status::failed_precondition(error.to_string());
         Ok(BackupsResponse { header: self.api.latest_header(), ..response.map_err(failed)? })
     }
 }

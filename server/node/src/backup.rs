@@ -18,7 +18,6 @@ use quorate_backup::{
     Backlog, BackupError, GapId, Input, MemberRole, Progress, Verified, WriterStatus,
 };
 use quorate_backup_io::{Location, ReserveMemory, ScratchDisk};
-use quorate_net::redact;
 use quorate_proto::inspect::{BackupGap, BackupStatus};
 use quorate_store::Ancestry;
 
@@ -82,7 +81,7 @@ impl Backups {
             copied_at: copy.time.0,
             restore_bytes,
             restore_ms: restore_time.as_millis() as u64,
-            error: redact(&error).into_owned(),
+            error,
             other_timeline: other_timeline.unwrap_or_default(),
             invalid_object: invalid_object.unwrap_or_default(),
             gap: gap.as_ref().map(|gap| BackupGap {

@@ -116,7 +116,7 @@ pub fn advise(advice: Advice, path: &Path) -> String {
 /// Returns the absolute path without a final slash, quoted if a shell would interpret it.
 fn shell_word(path: &Path) -> String {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-    shell::quote(&path.components().as_path().display().to_string())
+    shell::quote_path(path.components().as_path())
 }
 
 /// Refuses the directory of an interrupted import. A member that started in it would have no keys.

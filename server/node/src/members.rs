@@ -9,6 +9,7 @@ use quorate_member::join::{self, Application, ServerStatus, Standing, Verdict};
 use quorate_member::startup::Obstacle;
 use quorate_os::random;
 use quorate_proto::inspect::LastWrite;
+use quorate_proto::shell;
 use quorate_store::{MemberChange, MemberInfo, Operation, Refusal, Requester, Role};
 
 use crate::base::Base;
@@ -120,7 +121,7 @@ impl Members {
             let decision = self
                 .admission
                 .decide(|handshake, view| join::consider(handshake, view, application));
-            let operation = match decision.await {
+            let operation = match decision.await.map(|verdict| with_command(verdict, application)) {
                 Ok(verdict @ (Verdict::Refused(_) | Verdict::Removed(_)))
                     if !application.is_replica =>
                 {
@@ -186,4 +187,12 @@ impl Members {
 
 fn members_of(state_machine: &StateMachine) -> Vec<MemberInfo> {
     state_machine.membership().members().values().cloned().collect()
+}
+
+/// Adds the command that readmits a removed server to its advice.
+fn with_command(verdict: Verdict, application: &Application) -> Verdict {
+    let Verdict::Removed(advice) = verdict else { return verdict };
+    let urls = format!("--peer-urls={}", shell::quote(&application.peer_urls.join(",")));
+    let command = shell::command("quoratectl member add", &[&application.name], &urls);
+    Verdict::Removed(format!("{advice}, or run `{command}`"))
 }

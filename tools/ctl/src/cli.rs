@@ -43,7 +43,10 @@ impl Cli {
             return done;
         }
         let view = View { secrets: show_secrets, managed_fields: show_managed_fields };
-        let print = Printer::new(Format::parse(&write_out)?, hex).with_view(view, decode)?;
+        let mut print = Printer::new(Format::parse(&write_out)?, hex).with_view(view, decode)?;
+        if self.command.imitates_etcdctl() {
+            print = print.verbatim();
+        }
         let client = Client::new(connection.resolve().await?)?;
         self.command.run(&Context { client, print }).await
     }

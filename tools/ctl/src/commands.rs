@@ -120,6 +120,34 @@ pub(crate) enum Command {
 }
 
 impl Command {
+    /// Whether scripts may rely on the output being etcdctl's, with names that are not escaped.
+    pub(crate) fn imitates_etcdctl(&self) -> bool {
+        matches!(
+            self,
+            Self::Get(_)
+                | Self::Put(_)
+                | Self::Del(_)
+                | Self::Txn(_)
+                | Self::Watch(_)
+                | Self::Compaction(_)
+                | Self::Lease(_)
+                | Self::Lock(_)
+                | Self::Elect(_)
+                | Self::Member(_)
+                | Self::Endpoint(_)
+                | Self::MoveLeader(_)
+                | Self::Alarm(_)
+                | Self::Defrag(_)
+                | Self::Snapshot(_)
+                | Self::MakeMirror(_)
+                | Self::Downgrade(_)
+                | Self::Auth(_)
+                | Self::User(_)
+                | Self::Role(_)
+                | Self::Check(_)
+        )
+    }
+
     /// Runs a command that needs no server, else returns `None`. `root` is the definition of the
     /// command line.
     pub(crate) fn run_locally(

@@ -109,10 +109,8 @@ pub(crate) async fn read<T: Send + 'static>(
             backup.reach(until).map_err(|error| backup.explain(error))?;
         }
         if let Some(Err(error)) = since.map(|since| backup.reach(since)) {
-            let mut failure = backup.explain(error);
-            failure.text +=
-                "\nThat is the start of the search: pass an earlier --since, such as 7d";
-            return Err(failure);
+            let advice = "That is the start of the search: pass an earlier --since, such as 7d";
+            return Err(backup.explain(error).with_details([advice]));
         }
         work(&backup)
     });
@@ -209,10 +207,12 @@ impl Backup {
     fn explain(&self, error: BackupError) -> Failure {
         match &error {
             BackupError::NotCovered(_) | BackupError::UnknownTime(UnknownTime::BeforeHistory) => {
-                failed(format!("{error}\n{}", self.archive.catalog.describe_periods()))
+                failed(error).with_details(self.archive.catalog.describe_periods().lines())
             }
             BackupError::Corrupt(name, _) => match self.archive.catalog.before(name) {
-                Some(end) => failed(format!("{error}\nto read up to {end}, specify a revision")),
+                Some(end) => {
+                    failed(error).with_details([format!("to read up to {end}, specify a revision")])
+                }
                 None => failed(error),
             },
             _ => failed(error),

@@ -1,4 +1,6 @@
 //! Prints responses in the selected format.
+//!
+//! Each line is escaped (PRINT-1), unless the command imitates etcdctl.
 
 use std::fmt::Display;
 use std::io::Write as _;
@@ -8,6 +10,7 @@ use clap::ValueEnum;
 use prost::Name;
 use quorate_kubernetes::{Error, View, decode};
 use quorate_proto::mvccpb::KeyValue;
+use quorate_proto::text::escape;
 use unicode_width::UnicodeWidthStr as _;
 
 use quorate_client::cli::failure::Failure;
@@ -42,11 +45,18 @@ pub(crate) struct Printer {
     pub(crate) view: View,
     /// Values are decoded even where etcdctl prints bytes.
     decodes: bool,
+    /// Names are printed as they are, as etcdctl does.
+    is_verbatim: bool,
 }
 
 impl Printer {
     pub(crate) fn new(format: Format, hex: bool) -> Self {
-        Self { format, hex, view: View::default(), decodes: false }
+        Self { format, hex, view: View::default(), decodes: false, is_verbatim: false }
+    }
+
+    /// A printer for a command whose output is etcdctl's, byte for byte.
+    pub(crate) fn verbatim(self) -> Self {
+        Self { is_verbatim: true, ..self }
     }
 
     pub(crate) fn with_view(self, view: View, decodes: bool) -> Result<Self, Failure> {
@@ -89,10 +99,13 @@ impl Printer {
         items: &[T],
         row: impl Fn(&T) -> Row,
     ) -> Result<(), Failure> {
-        let (heading, rows) = cells(items, row);
+        let (heading, mut rows) = cells(items, row);
+        if !self.is_verbatim {
+            escape_cells(&mut rows);
+        }
         match self.format {
             Format::Table => self.bytes(table(&heading, &rows).as_bytes()),
-            _ => rows.iter().try_for_each(|row| self.line(row.join(", "))),
+            _ => self.lines(rows.iter().map(|row| row.join(", "))),
         }
     }
 
@@ -106,14 +119,21 @@ impl Printer {
     ) -> Result<(), Failure> {
         match self.format {
             Format::Table => self.rows(items, row),
-            _ => self.response(response, |out| out.bytes.extend(columns(items, row).bytes())),
+            _ => self.response(response, |out| out.lines(columns(items, row))),
         }
     }
 
     pub(crate) fn line(&self, line: impl Display) -> Result<(), Failure> {
-        self.bytes(format!("{line}\n").as_bytes())
+        self.lines([line])
     }
 
+    pub(crate) fn lines(&self, lines: impl IntoIterator<Item: Display>) -> Result<(), Failure> {
+        let mut text = Text { bytes: Vec::new(), printer: *self };
+        text.lines(lines);
+        self.bytes(&text.bytes)
+    }
+
+    /// Prints bytes that their format has encoded already.
     pub(crate) fn bytes(&self, bytes: &[u8]) -> Result<(), Failure> {
         let mut out = std::io::stdout().lock();
         out.write_all(bytes)?;
@@ -135,29 +155,38 @@ pub(crate) struct Text {
 
 impl Text {
     pub(crate) fn line(&mut self, line: impl Display) {
-        self.bytes.extend(format!("{line}\n").bytes());
+        self.byte_line(&[line.to_string().as_bytes()]);
+    }
+
+    pub(crate) fn lines(&mut self, lines: impl IntoIterator<Item: Display>) {
+        lines.into_iter().for_each(|line| self.line(line));
     }
 
     /// A line that contains keys, which need not be UTF-8.
     pub(crate) fn byte_line(&mut self, parts: &[&[u8]]) {
-        self.bytes.extend(parts.concat());
+        for part in parts {
+            if self.printer.is_verbatim {
+                self.bytes.extend_from_slice(part);
+            } else {
+                self.bytes.extend(escape(String::from_utf8_lossy(part)).bytes());
+            }
+        }
         self.bytes.push(b'\n');
     }
 
-    /// Lines that have their line ends.
-    pub(crate) fn text(&mut self, text: &str) {
-        self.bytes.extend(text.bytes());
+    /// YAML, which has its own escapes. Ours would change its values.
+    pub(crate) fn yaml(&mut self, yaml: &str) {
+        self.bytes.extend(yaml.bytes());
     }
 
     /// A key or a value on its own line, verbatim or in hex.
     pub(crate) fn raw(&mut self, raw: &[u8]) {
         if self.printer.hex {
             let digits = raw.iter().map(|byte| format!("\\x{byte:02x}"));
-            self.bytes.extend(digits.collect::<String>().bytes());
+            self.line(digits.collect::<String>());
         } else {
-            self.bytes.extend(raw);
+            self.byte_line(&[raw]);
         }
-        self.bytes.push(b'\n');
     }
 
     pub(crate) fn pair(&mut self, pair: &KeyValue) {
@@ -171,7 +200,7 @@ impl Text {
             return self.raw(&pair.value);
         };
         match object.and_then(|object| object.yaml(pair.mod_revision, self.view())) {
-            Ok(yaml) => self.bytes.extend(["---\n", &yaml].concat().bytes()),
+            Ok(yaml) => self.yaml(&["---\n", &yaml].concat()),
             Err(error) => self.line(format_args!("# {}", undecoded(&error, &pair.value))),
         }
     }
@@ -184,7 +213,7 @@ impl Text {
 /// Prints a remark to standard error, so that it stays out of a pipe.
 pub(crate) fn note(text: impl Display) {
     // An error here cannot be reported.
-    let _ = writeln!(std::io::stderr(), "note: {text}");
+    let _ = writeln!(std::io::stderr(), "note: {}", escape(text));
 }
 
 /// Describes a value from Kubernetes that cannot be shown.
@@ -192,18 +221,26 @@ pub(crate) fn undecoded(error: &Error, value: &[u8]) -> String {
     format!("Kubernetes object ({}), {error}", size(value.len() as u64))
 }
 
-/// Aligned columns with headings.
-pub(crate) fn columns<T: Default>(items: &[T], row: impl Fn(&T) -> Row) -> String {
+/// The lines of aligned columns with headings.
+pub(crate) fn columns<T: Default>(items: &[T], row: impl Fn(&T) -> Row) -> Vec<String> {
     let (heading, mut rows) = cells(items, row);
+    escape_cells(&mut rows);
     rows.insert(0, heading.into_iter().map(str::to_owned).collect());
     let width = |column: usize| rows.iter().map(|row| row[column].width()).max();
     let widths: Vec<_> = (0..rows[0].len()).map(|column| width(column).unwrap_or(0)).collect();
     let line = |row: &Vec<String>| {
         let cells = row.iter().zip(&widths);
         let cells = cells.map(|(cell, width)| pad(cell, 0, *width) + "  ");
-        format!("{}\n", cells.collect::<String>().trim_end())
+        cells.collect::<String>().trim_end().to_owned()
     };
     rows.iter().map(line).collect()
+}
+
+/// Escapes cells before they are measured, so that the columns stay aligned.
+fn escape_cells(rows: &mut [Vec<String>]) {
+    for cell in rows.iter_mut().flatten() {
+        *cell = escape(&cell);
+    }
 }
 
 /// A table with borders, centred headings and right-aligned cells.
@@ -238,7 +275,7 @@ fn pad(cell: &str, indent: usize, width: usize) -> String {
     " ".repeat(indent) + cell + &" ".repeat(width - indent - cell.width())
 }
 
-/// A key on one line: unprintable characters are escaped.
+/// A key as text. As in Go, different bytes give different texts.
 pub(crate) fn key(key: &[u8]) -> String {
     let quoted = message::quoted(key);
     quoted[1..quoted.len() - 1].to_owned()
@@ -320,8 +357,14 @@ mod tests {
     fn cells_may_be_as_long_as_any_key() {
         let key = "k".repeat(7 << 20);
         let row = |key: &String| vec![("NAME", key.clone()), ("KEYS", "1".to_owned())];
-        assert!(columns(std::slice::from_ref(&key), row).ends_with("k  1\n"));
+        assert!(columns(std::slice::from_ref(&key), row)[1].ends_with("k  1"));
         assert!(table(&["NAME"], &[vec![key]]).contains("k │\n"));
+    }
+
+    #[test]
+    fn columns_are_aligned_after_their_cells_are_escaped() {
+        let row = |name: &String| vec![("NAME", name.clone()), ("KEYS", "1".to_owned())];
+        assert_eq!(columns(&["a\x1b\n".to_owned()], row), ["NAME     KEYS", r"a\x1b\n  1"]);
     }
 
     #[test]

@@ -203,8 +203,8 @@ impl Migrate {
 
     /// The same without backticks.
     pub(crate) fn line(&self, flags: &str) -> String {
-        let from = without_logins(self.source_urls());
-        let to = without_logins(self.target_urls());
+        let from = shell::quote(&without_logins(self.source_urls()));
+        let to = shell::quote(&without_logins(self.target_urls()));
         let mut line = format!("quorate migrate --from {from} --to {to}");
         let with_v2 = self.with_v2 && !flags.contains("--back");
         for (flag, is_set) in [
@@ -278,7 +278,7 @@ mod tests {
         let command = Migrate::parse_from(line.split(' '));
         assert_eq!(
             command.with_flags("--abort"),
-            "`quorate migrate --from a --to b --with-v2 --without-auth --v2-hidden='/_a,/_b' \
+            "`quorate migrate --from a --to b --with-v2 --without-auth --v2-hidden=/_a,/_b \
              --from-user=root --to-user=ann --to-password-file=file --to-cacert=ca.crt --abort`"
         );
         let back = command.with_flags("--back");

@@ -36,7 +36,7 @@ impl Env {
 
     /// Prints a result.
     pub(crate) fn report(&self, text: impl Display) -> Result<(), Stop> {
-        self.host.print(&text.to_string()).map_err(Stop::Fail)
+        self.host.print(&[text.to_string()]).map_err(Stop::Fail)
     }
 
     /// Returns `None` if `work` takes longer than `limit`.

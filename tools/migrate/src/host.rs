@@ -36,11 +36,11 @@ pub trait Host {
     /// Prints progress or a warning.
     fn note(&self, text: &str);
 
-    /// Prints a result.
+    /// Prints the lines of a result.
     ///
     /// # Errors
     /// If the output cannot be written.
-    fn print(&self, text: &str) -> Result<(), String>;
+    fn print(&self, lines: &[String]) -> Result<(), String>;
 
     /// Replaces the text that `--listen-metrics` serves, if this host has such a port.
     fn publish_metrics(&self, _text: String) {}

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::LocalBoxFuture;
 use quorate_client::cli::flags::with_password;
 use quorate_client::{Client, Settings};
+use quorate_proto::text::{escape, escape_lines};
 use tokio::sync::watch;
 
 use crate::command::Migrate;
@@ -64,11 +65,11 @@ impl Host for Process {
     }
 
     fn note(&self, text: &str) {
-        let _ = writeln!(io::stderr(), "quorate: {}", quorate_net::redact(text));
+        let _ = writeln!(io::stderr(), "quorate: {}", escape(text));
     }
 
-    fn print(&self, text: &str) -> Result<(), String> {
-        match writeln!(io::stdout(), "{text}") {
+    fn print(&self, lines: &[String]) -> Result<(), String> {
+        match writeln!(io::stdout(), "{}", escape_lines(lines)) {
             // Readers such as `head` stop early.
             Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
                 Err(format!("standard output: {error}"))

@@ -193,7 +193,7 @@ impl<'a> Verifier<'a> {
 
     fn print_report(&self) -> Result<(), String> {
         let host = &self.pair.source.env.host;
-        host.print(&self.report.borrow().text(host.now()))
+        host.print(&self.report.borrow().lines(host.now()))
     }
 
     fn publish(&self) {

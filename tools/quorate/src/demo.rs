@@ -21,7 +21,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant, SystemTime};
 
 use quorate_proto::Reason;
-use quorate_util::{Done, print};
+use quorate_proto::shell::quote;
+use quorate_util::{Done, print, print_lines};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use serde_json::Value;
 use tokio::net::TcpSocket;
@@ -62,7 +63,7 @@ pub fn end_with_parent() {
 /// If a member cannot be started.
 pub async fn run(flags: &[String], stop: impl Future<Output = ()>) -> Done {
     let mut cluster = Cluster::start(flags)?;
-    print(cluster.introduction())?;
+    print_lines(cluster.introduction().split('\n'))?;
     let _terminal = SingleKeys::read();
     let mut keys = keys();
     let mut stop = std::pin::pin!(stop);
@@ -267,7 +268,7 @@ impl Cluster {
         let urls = self.members.iter().map(Member::url);
         let first = self.members[0].url();
         let urls = urls.collect::<Vec<_>>().join(",");
-        let client = &self.client;
+        let client = quote(&self.client);
         let speed = if cfg!(debug_assertions) { UNOPTIMISED } else { "" };
         format!(
             "Running a local three-member cluster. Its data is deleted on exit.\n{speed}\n  \
@@ -335,7 +336,8 @@ impl Cluster {
         };
         let arguments =
             format!("--endpoints {} undo {key} --revision {revision} --yes", member.url());
-        print(format!("deleted {key} in revision {revision}\n$ {} {arguments}", self.client))?;
+        print(format!("deleted {key} in revision {revision}"))?;
+        print(format!("$ {} {arguments}", quote(&self.client)))?;
         // The client prints its own errors.
         Command::new(&self.client).args(arguments.split(' ')).status()?;
         Ok(())

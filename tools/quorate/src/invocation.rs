@@ -145,6 +145,10 @@ fn parse_command<C: clap::Parser>(
 ) -> Result<Invocation, UsageError> {
     let is_short_help = args.iter().any(|arg| arg == "-h");
     let matches = C::command().mut_args(help::hide_advanced).try_get_matches_from(args);
+    if let Ok(matches) = &matches {
+        let checked = quorate_util::check_secret_urls(matches);
+        checked.map_err(|error| UsageError::command(format!("error: {error}\n")))?;
+    }
     match matches.and_then(|matches| C::from_arg_matches(&matches)) {
         Ok(command) => Ok(invocation(command)),
         // clap reports a request for help as an error.

@@ -8,18 +8,20 @@
 
 #![deny(clippy::print_stderr, clippy::print_stdout)]
 
-use std::io::{self, IsTerminal as _, Write as _};
+use std::io::{self, IsTerminal as _};
 use std::path::Path;
 use std::process::ExitCode;
 
 use quorate::Invocation;
 use quorate::demo;
+use quorate_client::cli::note;
 use quorate_daemon::config::{Config, LogOutput, version};
 use quorate_daemon::shutdown::{self, Phase};
 use quorate_daemon::{logging, memory, serve};
 use quorate_migrate::Migrate;
 use quorate_net::Scheme;
 use quorate_net::limits;
+use quorate_proto::shell::{quote, quote_path};
 use quorate_util::{self as util, etcdutl};
 
 #[global_allocator]
@@ -42,8 +44,8 @@ fn run_server_or_command() -> ExitCode {
     let read = |path: &Path| std::fs::read(path);
     match quorate::parse(std::env::args_os().skip(1), std::env::vars_os(), read) {
         Ok(Invocation::Serve(config, warnings)) => serve(*config, &warnings),
-        Ok(Invocation::Version) => util::finish(util::print(version::text())),
-        Ok(Invocation::Help(text)) => util::finish(util::print(text)),
+        Ok(Invocation::Version) => util::finish(util::print_lines(version::text().lines())),
+        Ok(Invocation::Help(text)) => util::finish(util::print_lines(text.split('\n'))),
         Ok(Invocation::Util(command)) => {
             util::finish(util::execute(&command, quorate::command_line))
         }
@@ -56,8 +58,7 @@ fn run_server_or_command() -> ExitCode {
             util::finish(quorate::test_server::run(*config, &warnings))
         }
         Err(error) => {
-            // Usage errors quote arguments, which may contain credentials.
-            let _ = write!(io::stderr(), "{}", quorate_net::redact(&error.to_string()));
+            error.to_string().lines().for_each(|line| note!("{line}"));
             ExitCode::from(error.exit_code())
         }
     }
@@ -133,17 +134,19 @@ fn print_examples(config: &Config) {
     let mut text = format!(
         "\nQuorate {} is listening on {url}. Data directory: {}\n",
         version::QUORATE_VERSION,
-        config.member.data_dir.display(),
+        quote_path(&config.member.data_dir),
     );
     if config.enable_v2 && url.scheme == Scheme::Http {
+        let wait_url = quote(&format!("{url}/v2/keys/greeting?wait=true"));
+        let url = quote(&url.to_string());
         text += &format!(
             "Try:\n\n  \
              curl {url}/v2/keys/greeting -X PUT -d value=hello\n  \
              curl {url}/v2/keys/greeting\n  \
-             curl '{url}/v2/keys/greeting?wait=true'        # waits for the next change\n  \
+             curl {wait_url}        # waits for the next change\n  \
              etcdctl --endpoints {url} get --prefix /\n"
         );
     }
     // Writing to a stopped terminal blocks.
-    std::thread::spawn(move || drop(util::print(text)));
+    std::thread::spawn(move || drop(util::print_lines(text.split('\n'))));
 }

@@ -425,6 +425,7 @@ impl Restore {
         } else {
             format!("Create the data directories of all {size} members from the same data.")
         };
+        let name = quorate_proto::shell::quote(name);
         format!("{scope}\nNext, start the server with --name={name} and the same peer URLs.")
     }
 

@@ -90,8 +90,8 @@ fn create_client(authority: &Authority, dir: &Path, name: &str) -> Result<()> {
     let cert = dir.join(format!("{name}.crt"));
     let key = dir.join(format!("{name}.key"));
     authority.issue(&cert, &key, name, Holder::Client)?;
-    let cert = cert.display();
-    let key = key.display();
+    let cert = quorate_proto::shell::quote_path(&cert);
+    let key = quorate_proto::shell::quote_path(&key);
     print(format!("{name}: use quoratectl --cert={cert} --key={key}"))?;
     Ok(())
 }

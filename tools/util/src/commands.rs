@@ -24,7 +24,7 @@ use quorate_store::TimelineId;
 
 use crate::arguments::{Import, Restore, SnapshotCommand, UtilCommand, WriteOut};
 use crate::export::export;
-use crate::output::{Done, named, note, print};
+use crate::output::{Done, named, note, print, print_lines};
 use crate::owner::{Owner, act_as_owner};
 use crate::rescue::perform;
 use crate::settings::{MEMBER_FLAGS, ServerSettings};
@@ -77,7 +77,7 @@ pub fn execute(command: &UtilCommand, command_line: fn() -> clap::Command) -> Do
             let mut command = command_line();
             let mut script = Vec::new();
             clap_complete::generate(*shell, &mut command, "quorate", &mut script);
-            print(String::from_utf8_lossy(&script))
+            print_lines(String::from_utf8_lossy(&script).lines())
         }
     }
 }
@@ -101,7 +101,7 @@ fn verify(data_dir: &Path) -> Done {
     let disk = FsDisk::open(data_dir)?;
     data_dir::check_finished(data_dir)?;
     if let Some(text) = convert::verify(&disk)? {
-        return print(text);
+        return print_lines(text.lines());
     }
     quorate_log::check_format(&disk)?;
     let report = quorate_log::verify(&disk)?;
@@ -109,14 +109,14 @@ fn verify(data_dir: &Path) -> Done {
     if report.is_sound() {
         data_dir::check(data_dir)?;
     }
-    print(&report)?;
+    print_lines(report.to_string().lines())?;
     Ok(report.is_sound())
 }
 
 fn status(file: &Path, write_out: WriteOut) -> Done {
     let database = open_for_status(file)?;
     let status = etcd_files::status(&database).map_err(|error| named(file, &error))?;
-    print(write_out.format(&status))
+    print_lines(write_out.format(&status).lines())
 }
 
 /// Opens a file that can be restored, and says if that needs a flag.
@@ -198,7 +198,7 @@ fn check_risks(risks: &[ImportRisk], command: &Import) -> Result<(), String> {
             refusals.push(format!("{risk}. {advice}"));
         }
     }
-    if refusals.is_empty() { Ok(()) } else { Err(refusals.join("\nAlso, ")) }
+    if refusals.is_empty() { Ok(()) } else { Err(refusals.join(". Also, ")) }
 }
 
 /// The files of etcd that a new data directory is made from.
@@ -257,16 +257,14 @@ fn restore(
         -1 => String::new(),
         compacted => format!(" History is compacted up to revision {compacted}."),
     };
+    print(format!("Created {} at {}.", directory.display(), cluster.summary()))?;
     print(format!(
-        "Created {} at {}.\n\
-         It contains {} (including any deleted keys still in history) and {}.{compacted}\n{}\n{}",
-        directory.display(),
-        cluster.summary(),
+        "It contains {} (including any deleted keys still in history) and {}.{compacted}",
         count(keys, "key"),
         count(leases, "lease"),
-        describe_needs(&cluster),
-        Restore::next_step(&config.member.name, plan.first_members().count())
-    ))
+    ))?;
+    print(describe_needs(&cluster))?;
+    print_lines(Restore::next_step(&config.member.name, plan.first_members().count()).lines())
 }
 
 /// Reads the new cluster's own backup location. Also returns it, if the cluster is announced there.

@@ -12,7 +12,8 @@ use quorate_etcd_files as etcd_files;
 use self::arguments::{Command, Etcdutl, Snapshot};
 use crate::arguments::{Restore, WriteOut};
 use crate::commands::{open_for_status, restore_snapshot};
-use crate::output::{Done, finish, note, print};
+use crate::output::{Done, finish, note, print_lines};
+use crate::secret_urls::check_secret_urls;
 use crate::settings::ServerSettings;
 
 /// etcd's tool does not read the server's settings, so scripts expect the defaults even if they are
@@ -26,15 +27,17 @@ pub fn command_line() -> clap::Command {
 
 /// Executes the command line of this process.
 pub fn run() -> ExitCode {
+    if let Err(error) = check_secret_urls(&command_line().get_matches()) {
+        return finish(Err(error.into()));
+    }
     let arguments = Etcdutl::parse();
     warn_if_set("--timeout", arguments.timeout.is_some());
     match arguments.command {
-        Command::Version => finish(print(format!(
-            "etcdutl version: {}\nAPI version: {}\nQuorate version: {}",
-            version::API_VERSION,
-            version::minor(),
-            version::QUORATE_VERSION
-        ))),
+        Command::Version => finish(print_lines([
+            format!("etcdutl version: {}", version::API_VERSION),
+            format!("API version: {}", version::minor()),
+            format!("Quorate version: {}", version::QUORATE_VERSION),
+        ])),
         Command::Snapshot(Snapshot::Status { file }) => finish(status(&file, arguments.write_out)),
         Command::Snapshot(Snapshot::Restore {
             file,
@@ -53,7 +56,7 @@ pub fn run() -> ExitCode {
 fn status(file: &Path, write_out: WriteOut) -> Done {
     let status = etcd_files::etcdutl_status(&open_for_status(file)?);
     let status = status.map_err(|error| format!("{}: {error}", file.display()))?;
-    print(write_out.format(&status))
+    print_lines(write_out.format(&status).lines())
 }
 
 fn restore(file: &Path, mut target: Restore, skip_hash_check: bool) -> Done {

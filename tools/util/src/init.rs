@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Parser;
 
-use crate::output::{Done, Result, named, print};
+use crate::output::{Done, Result, named, print, print_lines};
 use host::{Host, HostEntry};
 use operator::Operator;
 
@@ -95,9 +95,9 @@ pub fn init(command: &Init) -> Done {
     }
     if has_old_hosts || !changed_hosts.is_empty() {
         let hosts: Vec<_> = change::machines(dir)?.into_iter().map(|(host, _)| host).collect();
-        return print(advice::after_change(dir, &operator, &hosts, has_old_hosts));
+        return print_lines(advice::after_change(dir, &operator, &hosts, has_old_hosts).lines());
     }
-    print(advice::text(dir, &operator, &new_hosts, is_new_cluster))
+    print_lines(advice::text(dir, &operator, &new_hosts, is_new_cluster).lines())
 }
 
 /// Creates the operator's folder, and with it the cluster's secrets.

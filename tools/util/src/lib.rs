@@ -18,6 +18,7 @@ mod owner;
 mod rescue;
 mod restore;
 mod secret;
+mod secret_urls;
 mod settings;
 
 pub use arguments::{
@@ -25,6 +26,7 @@ pub use arguments::{
 };
 pub use commands::execute;
 pub use init::{Init, init};
-pub use output::{Done, finish, note, print};
+pub use output::{Done, finish, note, print, print_lines};
 pub use rescue::{Rescue, rescue};
 pub use restore::restore;
+pub use secret_urls::check_secret_urls;

@@ -1,10 +1,12 @@
-//! The output and the exit code of a command.
+//! The output and the exit code of a command. Each line is escaped (PRINT-1).
 
 use std::error::Error;
 use std::fmt::Display;
 use std::io::{self, Write as _};
 use std::path::Path;
 use std::process::ExitCode;
+
+use quorate_proto::text::{escape, escape_lines};
 
 /// The error is the text for the operator.
 pub(crate) type Result<T> = std::result::Result<T, Box<dyn Error>>;
@@ -20,12 +22,20 @@ pub fn finish(done: Done) -> ExitCode {
     ExitCode::from(u8::from(!done.unwrap_or(false)))
 }
 
-/// Prints a line.
+/// Prints one line.
+///
+/// # Errors
+/// As [`print_lines`].
+pub fn print(line: impl Display) -> Done {
+    print_lines([line])
+}
+
+/// Prints several lines. Split a text into them only if no name in it can have a newline.
 ///
 /// # Errors
 /// Errors of standard output, except a closed pipe, since readers such as `head` stop early.
-pub fn print(line: impl Display) -> Done {
-    match writeln!(io::stdout(), "{line}") {
+pub fn print_lines(lines: impl IntoIterator<Item: Display>) -> Done {
+    match writeln!(io::stdout(), "{}", escape_lines(lines)) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
             Err(format!("standard output: {error}").into())
         }
@@ -35,7 +45,7 @@ pub fn print(line: impl Display) -> Done {
 
 /// Prints a line to standard error; failures are ignored.
 pub fn note(text: impl Display) {
-    let _ = writeln!(io::stderr(), "quorate: {}", quorate_net::redact(&text.to_string()));
+    let _ = writeln!(io::stderr(), "quorate: {}", escape(text));
 }
 
 pub(crate) fn named(file: &Path, error: &dyn Display) -> String {

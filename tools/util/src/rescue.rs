@@ -8,7 +8,7 @@ use quorate_rescue::{Given, Options};
 
 use crate::confirmation::Confirmation;
 use crate::given;
-use crate::output::{Done, print};
+use crate::output::{Done, print_lines};
 use crate::owner::act_as_owner;
 use crate::settings::ServerSettings;
 
@@ -99,5 +99,5 @@ pub(crate) fn perform(data_dir: &Path, mut task: Task, settings: &ServerSettings
     };
     let result = execute(&owner.dir, &task, given, |options| settings.for_rescue(&owner, options));
     let (is_ok, text) = result.map_err(|error| error.to_string())?;
-    print(quorate_net::redact(&text)).map(|_| is_ok)
+    print_lines(text.lines()).map(|_| is_ok)
 }

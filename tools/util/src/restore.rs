@@ -20,7 +20,7 @@ use crate::commands::{
     describe_needs, read_backup_location, restore_snapshot, with_new_id_if_alone,
 };
 use crate::confirmation::Confirmation;
-use crate::output::{Done, note, print};
+use crate::output::{Done, note, print, print_lines};
 use crate::owner::act_as_owner;
 use crate::rescue::{absolute, perform};
 use crate::settings::{MEMBER_FLAGS, ServerSettings};
@@ -62,7 +62,7 @@ pub fn restore(command: &RestoreBackup) -> Done {
     let url = command.from.as_deref().or(command.member.backup_to());
     let url = url.ok_or("pass a snapshot file or a backup location with --from")?;
     if command.list {
-        return print(list(&command.member.location(url).open()?)?);
+        return print_lines(list(&command.member.location(url).open()?)?);
     }
     restore_backup(&command, url)
 }
@@ -216,12 +216,11 @@ fn restore_backup(command: &RestoreBackup, url: &str) -> Done {
     let summary = cluster.summary();
     let needs = describe_needs(&cluster);
     cluster.notes.into_iter().for_each(note);
-    let backup = if location.is_some() { "" } else { "\nUse an empty location for --backup-to." };
-    print(format!(
-        "Created {} at {summary}.\n{needs}\n{}{backup}",
-        config.member.data_dir.display(),
-        Restore::next_step(&config.member.name, plan.first_members().count())
-    ))
+    print(format!("Created {} at {summary}.", config.member.data_dir.display()))?;
+    print(needs)?;
+    let next_step = Restore::next_step(&config.member.name, plan.first_members().count());
+    let backup = location.is_none().then_some("Use an empty location for --backup-to.");
+    print_lines(next_step.lines().chain(backup))
 }
 
 /// The locks at the end of the source's latest timeline, if that can be restored. `restored` is a
@@ -258,7 +257,7 @@ fn source_revision(source: &Timelines, past: &Past) -> u64 {
 }
 
 /// The periods of all timelines, with headings if there are several.
-fn list(location: &Repository) -> Result<String, BackupError> {
+fn list(location: &Repository) -> Result<Vec<String>, BackupError> {
     let timelines = location.timelines()?;
     if timelines.iter().all(|folder| folder.end().is_none()) {
         return Err(BackupError::NoCopy);
@@ -284,7 +283,7 @@ fn list(location: &Repository) -> Result<String, BackupError> {
         if timelines.iter().count() > 1 {
             lines.push(format!("timeline {id}{remark}:"));
         }
-        lines.push(location.timeline(id).catalog()?.describe_periods());
+        lines.extend(location.timeline(id).catalog()?.describe_periods().lines().map(String::from));
         let end = folder.check_end().and_then(|()| folder.check_record());
         lines.extend(end.err().map(|error| format!("warning: {error}")));
     }
@@ -292,5 +291,5 @@ fn list(location: &Repository) -> Result<String, BackupError> {
         lines
             .push("No timeline replaces all the others, so a restore needs --timeline.".to_owned());
     }
-    Ok(lines.join("\n"))
+    Ok(lines)
 }

@@ -155,9 +155,13 @@ impl ServerSettings {
 
     fn read(&self, flags: &[&str], variables: &Variables) -> Result<Values> {
         let values = config::read_values(flags, variables, |path| self.read_config_file(path));
-        values.map_err(|error| {
-            format!("cannot read the server's settings: {}", error.to_string().trim_end()).into()
-        })
+        let values = values.map_err(|error| {
+            format!("cannot read the server's settings: {}", error.to_string().trim_end())
+        })?;
+        for (flag, value) in &values {
+            config::check_secret_url(flag, value)?;
+        }
+        Ok(values)
     }
 
     fn read_config_file(&self, path: &Path) -> io::Result<Vec<u8>> {
@@ -231,7 +235,9 @@ impl ServerSettings {
         match parsed {
             Ok(ParsedFlags::Run((config, _))) => Ok((config, self.describe())),
             Ok(ParsedFlags::Query(_)) => unreachable!("there are no flags"),
-            Err(error) => Err(format!("{error}\n{}", self.describe()).into()),
+            Err(error) => {
+                Err(format!("{} {}", error.to_string().trim_end(), self.describe()).into())
+            }
         }
     }
 

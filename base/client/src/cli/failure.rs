@@ -15,8 +15,10 @@ use crate::cli::setting::with_flags;
 pub struct Failure {
     /// The exit code.
     pub code: u8,
-    /// Empty if the message was already printed.
+    /// One line. Empty if the message was already printed.
     pub text: String,
+    /// The lines that follow the text.
+    pub details: Vec<String>,
     /// The cause of a failed request. Decide by this, never by the text.
     pub reason: Option<Reason>,
 }
@@ -62,6 +64,12 @@ impl Failure {
         Self { text: format!("{operation} ({})", self.text), ..self }
     }
 
+    /// Adds lines below the text.
+    pub fn with_details(mut self, lines: impl IntoIterator<Item: Into<String>>) -> Self {
+        self.details.extend(lines.into_iter().map(Into::into));
+        self
+    }
+
     /// Whether [`Self::connection`] has created it, as for a refused login.
     pub fn is_connection(&self) -> bool {
         self.code == 2
@@ -72,11 +80,14 @@ impl Failure {
         if !self.text.is_empty() {
             note!("Error: {}", self.text);
         }
+        for line in &self.details {
+            note!("{line}");
+        }
         self.code.into()
     }
 
     fn new(code: u8, text: impl Into<String>) -> Self {
-        Self { code, text: text.into(), reason: None }
+        Self { code, text: text.into(), details: Vec::new(), reason: None }
     }
 }
 

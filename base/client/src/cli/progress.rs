@@ -4,6 +4,7 @@ use std::io::{IsTerminal as _, Write as _, stderr};
 use std::time::{Duration, Instant};
 
 use quorate_proto::size::size;
+use quorate_proto::text::escape;
 
 /// Time between two updates on a terminal, and between two lines elsewhere.
 const TERMINAL_INTERVAL: Duration = Duration::from_millis(200);
@@ -28,7 +29,7 @@ impl Progress {
         let now = Instant::now();
         let is_visible = is_terminal && !text.is_empty();
         if is_visible {
-            let _ = write!(stderr(), "{text}");
+            let _ = write!(stderr(), "{}", escape(text));
         }
         Self { is_terminal, is_visible, updated: now, transfer_began: now, transferred_bytes: 0 }
     }
@@ -38,7 +39,7 @@ impl Progress {
         if self.is_terminal && self.updated.elapsed() >= TERMINAL_INTERVAL {
             self.updated = Instant::now();
             self.is_visible = true;
-            let _ = write!(stderr(), "\r\x1b[K{}", text());
+            let _ = write!(stderr(), "\r\x1b[K{}", escape(text()));
         }
     }
 
@@ -67,7 +68,7 @@ impl Progress {
             self.update(text);
         } else if self.updated.elapsed() >= LINE_INTERVAL {
             self.updated = Instant::now();
-            let _ = writeln!(stderr(), "{}", text());
+            let _ = writeln!(stderr(), "{}", escape(text()));
         }
     }
 

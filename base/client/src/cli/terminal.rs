@@ -2,6 +2,7 @@
 
 use std::io::{Write as _, stdin, stdout};
 
+use quorate_proto::text::escape;
 use quorate_secret::Secret;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
@@ -15,7 +16,7 @@ use crate::note;
 pub fn read_password(prompt: &str) -> Result<String, Failure> {
     let stdin = stdin();
     let mut stdout = stdout();
-    write!(stdout, "{prompt}")?;
+    write!(stdout, "{}", escape(prompt))?;
     stdout.flush()?;
     let visible = tcgetattr(&stdin).ok();
     if let Some(mut hidden) = visible.clone() {

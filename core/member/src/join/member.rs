@@ -125,9 +125,7 @@ pub fn consider(
         }
         Err(refusal @ Refusal::NameRemoved) => {
             return Ok(Verdict::Removed(format!(
-                "{refusal}. To add it again, raise the size with `quoratectl cluster resize`, or \
-                 run `quoratectl member add {name} --peer-urls={}`",
-                peer_urls.join(",")
+                "{refusal}. To add it again, raise the size with `quoratectl cluster resize`"
             )));
         }
         Err(refusal @ Refusal::ClusterFull(size)) => format!(

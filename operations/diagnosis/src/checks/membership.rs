@@ -138,9 +138,12 @@ fn missing_member(cluster: &Cluster<'_>, member: &Member, may_replace: bool) -> 
         &format!(
             "start it. If it is running, read its log first: it may belong to another cluster and \
              have newer writes. If it lost its data, replace it with `quoratectl member remove \
-             {member_id:x}` and `quoratectl member add {} --peer-urls={}`",
-            shell::quote(&member.name),
-            shell::quote(&member.peer_urls.join(","))
+             {member_id:x}` and `{}`",
+            shell::command(
+                "quoratectl member add",
+                &[&member.name],
+                &format!("--peer-urls={}", shell::quote(&member.peer_urls.join(",")))
+            )
         )
     };
     Finding { member_id, ..Check::Members.finding(severity, problem, action) }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use quorate_kubernetes::{Blueprint, Error, Object, ObjectKey, Omission, StoredSize};
 use quorate_proto::inspect::{Gap, RecoverResponse, RecoveryNote};
+use quorate_proto::shell::quote;
 use quorate_proto::time::rfc3339;
 use quorate_store::command::{Blob, Op, Put};
 use quorate_store::{MemoryForecast, Revision, Store};
@@ -191,8 +192,8 @@ impl Recovery {
             let text = format!(
                 "other objects in this Helm release, such as those outside its namespace, may also \
                  have been deleted. To recover them all, use --release {} -n {}",
-                name.escape_debug(),
-                namespace.escape_debug()
+                quote(name),
+                quote(namespace)
             );
             (record.helm_status()? != "superseded").then(|| note(key, &text, false))
         });
@@ -240,8 +241,7 @@ impl Recovery {
             let flag = self.selection.flag_for_dependents(key)?;
             let text = format!(
                 "some objects were deleted along with this one but are not selected: {list}. To \
-                 recover them, use {}",
-                flag.escape_debug()
+                 recover them, use {flag}"
             );
             Some(note(key, &text, false))
         });

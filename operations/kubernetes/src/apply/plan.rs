@@ -219,10 +219,17 @@ impl Plan {
     }
 }
 
+impl Plan {
+    /// A line for each object, and then the warnings.
+    pub fn lines(&self) -> impl Iterator<Item = String> {
+        let warnings = self.warnings.iter().map(|warning| format!("warning: {warning}"));
+        self.steps.iter().map(ToString::to_string).chain(warnings)
+    }
+}
+
 impl fmt::Display for Plan {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.steps.iter().try_for_each(|step| writeln!(out, "{step}"))?;
-        self.warnings.iter().try_for_each(|warning| writeln!(out, "warning: {warning}"))
+        self.lines().try_for_each(|line| writeln!(out, "{line}"))
     }
 }
 

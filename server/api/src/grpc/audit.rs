@@ -237,6 +237,9 @@ fn describe(entry: &mut AuditEntry, path: &str, message: &DynamicMessage) {
                 Value::Bytes(bytes) => {
                     entry.describe(format_args!("{path}={}", bytes.escape_ascii()))
                 }
+                Value::String(url) if field.name() == "peerURLs" => {
+                    entry.describe(format_args!("{path}={:?}", quorate_net::redact(url)));
+                }
                 Value::String(string) => entry.describe(format_args!("{path}={string:?}")),
                 Value::I64(number) => entry.describe(format_args!("{path}={number}")),
                 Value::U32(number) => entry.describe(format_args!("{path}={number}")),

@@ -44,7 +44,8 @@ pub(super) async fn add(node: &Node, headers: &HeaderMap) -> Response<Body> {
     let mut entry = AuditEntry::new(Source::Peer, "MemberAdd").with_audit_log(node);
     // The token stands in for a login.
     entry.set_requester(&Requester::Anonymous, is_permitted);
-    entry.describe(format_args!("peerURLs={texts:?}"));
+    let redacted: Vec<_> = texts.iter().map(|url| quorate_net::redact(url)).collect();
+    entry.describe(format_args!("peerURLs={redacted:?}"));
     let added = if is_permitted {
         propose(node, &urls).await
     } else {

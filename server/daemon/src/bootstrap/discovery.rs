@@ -17,6 +17,7 @@ mod tree;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use quorate_net::redact;
 use tokio::time::sleep;
 
 use super::Plan;
@@ -36,8 +37,8 @@ const MAX_DOUBLINGS: u32 = 7;
 pub enum DiscoveryError {
     /// The token was never created, or has expired.
     #[error(
-        "discovery: size key not found: {0}/_config/size does not exist; check that the token is \
-         correct and has not expired"
+        "discovery: size key not found: {}/_config/size does not exist; check that the token is \
+         correct and has not expired", redact(.0)
     )]
     SizeNotFound(String),
     /// The size of the cluster is not a positive number.
@@ -64,10 +65,10 @@ pub enum DiscoveryError {
     )]
     Full(PeerUrls),
     /// The entry of a member is invalid.
-    #[error("discovery: invalid URL: {0}")]
+    #[error("discovery: invalid URL: {}", redact(.0))]
     InvalidEntry(String),
     /// The URL is not that of a discovery service.
-    #[error("discovery: bad discovery endpoint: {0}")]
+    #[error("discovery: bad discovery endpoint: {}", redact(.0))]
     BadEndpoint(String),
 }
 
@@ -221,8 +222,10 @@ impl<R: Registry> Session<R> {
                     let delay = self.retry_delay * 2_u32.pow(failures.min(MAX_DOUBLINGS));
                     tracing::warn!(
                         step,
-                        "error connecting to discovery service {}: {reason}; retrying in {} s",
-                        self.registry.name(),
+                        "error connecting to discovery service {}: {}; retrying in {} s",
+                        redact(self.registry.name()),
+                        // It has the endpoints, and the service's own message.
+                        redact(&reason),
                         delay.as_secs_f32()
                     );
                     sleep(delay).await;

@@ -233,7 +233,8 @@ fn split_unnamed(listed: &[MemberInfo], cluster: &[MemberInfo]) -> Vec<MemberInf
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "PeerURLs: no match found for existing member ({id:x}, {urls:?}), last resolver error ({last})"
+    "PeerURLs: no match found for existing member ({id:x}, {}), last resolver error ({last})",
+    quorate_net::redact(&format!("{:?}", .urls))
 )]
 struct NotListed {
     id: u64,

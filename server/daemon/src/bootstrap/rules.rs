@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use quorate_net::Url;
+use quorate_proto::shell::quote;
 use quorate_store::MemberInfo;
 
 use super::{BootError, Plan, address};
@@ -119,15 +120,18 @@ pub(super) fn flags_of(plan: &Plan) -> String {
         return String::new();
     }
     let pairs = |one: &MemberInfo| {
-        one.peer_urls.iter().map(|url| format!("{}={url}", one.name)).collect::<Vec<_>>()
+        one.peer_urls
+            .iter()
+            .map(|url| format!("{}={}", quote(&one.name), quote(url)))
+            .collect::<Vec<_>>()
     };
     let mut all: Vec<String> = plan.members.iter().flat_map(pairs).collect();
     all.sort();
     format!(
         " --name={} --initial-cluster={} --initial-advertise-peer-urls={}",
-        member.name,
+        quote(&member.name),
         all.join(","),
-        member.peer_urls.join(",")
+        quote(&member.peer_urls.join(","))
     )
 }
 

@@ -7,8 +7,8 @@ use quorate_proto::size::SizeError;
 /// Why a setting is invalid. The text is etcd's if etcd has one.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum SettingError {
-    /// Any other reason.
-    #[error("{0}")]
+    /// Any other reason. It may quote a rejected value, which can be any URL (REDACT-1).
+    #[error("{}", quorate_net::redact(.0))]
     Invalid(String),
     /// An invalid URL.
     #[error(transparent)]

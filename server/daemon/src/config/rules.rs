@@ -33,6 +33,9 @@ const DEFAULT_BCRYPT_COST: u32 = 10;
 
 /// Checks all settings together. Adds warnings to `settings`.
 pub(super) fn config(settings: &mut Settings) -> Result<Config, SettingError> {
+    for (name, value) in settings.values.iter().chain(&settings.defaults) {
+        super::check_secret_url(name, value)?;
+    }
     let proxy = settings.text("proxy");
     if proxy != "off" {
         return invalid(format!("--proxy={proxy}: Quorate has no v2 proxy"));

@@ -8,9 +8,10 @@ Usage: quorate [COMMAND] [flags]
 Run 'quorate -h' for an overview, or 'quorate --help' for all flags.
 ";
 
-/// Why a command line is invalid. The text for standard error ends with a newline.
+/// Why a command line is invalid. The text for standard error ends with a newline. It may quote
+/// a rejected argument, which can be any URL (REDACT-1).
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("{text}")]
+#[error("{}", quorate_net::redact(.text))]
 pub struct UsageError {
     text: String,
     exit_code: u8,

@@ -208,7 +208,8 @@ impl Site for ServerSite {
 pub fn normalize_location(url: &str) -> String {
     let path = url.trim_prefix("file://");
     if path.contains("://") {
-        return url.to_owned();
+        // A plan prints it. A valid location has nothing to redact.
+        return quorate_net::redact(url).into_owned();
     }
     let resolved = Path::new(path).canonicalize().or_else(|_| std::path::absolute(path));
     resolved.map_or(url.to_owned(), |path| path.display().to_string())

@@ -235,7 +235,7 @@ impl Server<'_> {
         let (outcome, text) = forced.map_err(|error| ServeError::Force(error.to_string()))?;
         if outcome.cluster.is_none() && !outcome.is_alone {
             let advice = force_advice(outcome.plan.refusal.as_ref());
-            return Err(ServeError::Force(format!("{text}\n{advice}")));
+            return Err(ServeError::Force(format!("{} {advice}", text.replace('\n', " "))));
         }
         tracing::warn!(
             "this member is the only one of its cluster; remove --force-new-cluster now"

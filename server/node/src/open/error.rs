@@ -47,7 +47,7 @@ pub enum OpenError {
          place"
     )]
     Etcd {
-        /// Its path.
+        /// Its path, quoted for a shell.
         path: String,
         /// Flags for `quorate util import`, each after a space.
         flags: String,

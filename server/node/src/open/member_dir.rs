@@ -47,7 +47,7 @@ impl MemberDir {
         // Check first, so that not even a lock file is written to etcd's directory.
         if data_dir::is_of_etcd(path) {
             return Err(OpenError::Etcd {
-                path: path.display().to_string(),
+                path: quorate_proto::shell::quote_path(path),
                 flags: config.import_flags.clone(),
             });
         }

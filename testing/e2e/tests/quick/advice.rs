@@ -7,7 +7,7 @@ use std::fs;
 use quorate_programs::workspace::{files, root};
 
 /// The files and directories whose messages are checked.
-const SOURCES: [&str; 14] = [
+const SOURCES: [&str; 15] = [
     "core/member/src/advice.rs",
     "core/member/src/fence.rs",
     "core/member/src/join",
@@ -18,6 +18,7 @@ const SOURCES: [&str; 14] = [
     "server/daemon/src/join/wait.rs",
     "server/daemon/src/rescue.rs",
     "server/node/src/data_dir.rs",
+    "server/node/src/members.rs",
     "server/node/src/open/error.rs",
     "tools/util/src/init/install.sh",
     "tools/util/src/restore.rs",

@@ -114,8 +114,8 @@ impl Host for SimHost {
         checks::output(&mut self.0.borrow_mut().world, text);
     }
 
-    fn print(&self, text: &str) -> Result<(), String> {
-        self.note(text);
+    fn print(&self, lines: &[String]) -> Result<(), String> {
+        self.note(&lines.join("\n"));
         Ok(())
     }
 

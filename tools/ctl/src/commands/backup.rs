@@ -58,7 +58,10 @@ impl Backup {
             Self::Verify => verify(context, &report).await?,
             Self::Acknowledge => return acknowledge(context, &report).await,
         };
-        if problems.is_empty() { Ok(()) } else { Err(Failure::error(problems.join("\n"))) }
+        match problems.split_first() {
+            None => Ok(()),
+            Some((first, others)) => Err(Failure::error(first).with_details(others)),
+        }
     }
 }
 
@@ -93,13 +96,15 @@ fn leader_backup(report: &Report) -> Result<&BackupStatus, Failure> {
     })
 }
 
-/// The findings that concern the backup.
+/// The lines of the findings that concern the backup.
 fn findings(report: &Report) -> Vec<String> {
     let concerns_backup = |finding: &&Finding| {
         Check::Backups.has_found(finding) || Check::Timeline.has_found(finding)
     };
     let findings = report.findings.iter().filter(concerns_backup);
-    findings.map(|finding| format!("{}\n    {}", finding.problem, finding.action)).collect()
+    findings
+        .flat_map(|finding| [finding.problem.clone(), format!("    {}", finding.action)])
+        .collect()
 }
 
 /// Whether the leader runs a version that neither reports gaps nor finds acknowledgements.
@@ -236,7 +241,7 @@ async fn status(context: &Context, report: &Report) -> Result<Vec<String>, Failu
 }
 
 fn show(response: &BackupsResponse, out: &mut Text) {
-    out.line(columns(&response.copies, row).trim_end());
+    out.lines(columns(&response.copies, row));
     for period in &response.periods {
         let first = period.first_revision;
         let last = period.last_revision;

@@ -17,6 +17,8 @@ use tokio::time::{Instant, sleep_until};
 
 use super::defrag::defragment;
 use super::work::Signals;
+use quorate_proto::shell;
+
 use crate::context::Context;
 
 const PERF_TIME: Duration = Duration::from_secs(60);
@@ -200,7 +202,9 @@ impl Load {
         if client.read(request).await?.kvs.is_empty() {
             return Ok(());
         }
-        let command = format!("{quote}etcdctl del --prefix {prefix}{quote}");
+        let separator = if prefix.starts_with('-') { "-- " } else { "" };
+        let word = shell::quote(prefix);
+        let command = format!("{quote}etcdctl del --prefix {separator}{word}{quote}");
         Err(Failure::input(format!("prefix {prefix:?} has keys. Delete with {command} first")))
     }
 

@@ -75,7 +75,7 @@ pub(super) async fn status(context: &Context) -> Result<(), Failure> {
 fn print_report(context: &Context, report: &Report) -> Result<(), Failure> {
     let diagnosis = Some(Diagnosis { findings: report.findings.clone() });
     let response = MembersResponse { diagnosis, ..report.cluster.clone() };
-    context.print.response(&response, |out| out.line(describe(report)))
+    context.print.response(&response, |out| out.lines(describe(report)))
 }
 
 /// Sets the size. With a timeout, also waits until the cluster has it.
@@ -121,9 +121,8 @@ async fn resize(context: &Context, size: u32, timeout: Option<Duration>) -> Resu
             _ if began.elapsed() < timeout => tokio::time::sleep(POLL_INTERVAL).await,
             status => {
                 let status = describe(&Report::new(status?, context.client.clone()));
-                return Err(Failure::error(format!(
-                    "timed out waiting for the resize, which continues in the background:\n{status}"
-                )));
+                let text = "timed out waiting for the resize, which continues in the background:";
+                return Err(Failure::error(text).with_details(status));
             }
         }
     }
@@ -183,7 +182,7 @@ fn defrag_line(member: &Member) -> Option<String> {
     Some(format!("{name}: defrag {progress}"))
 }
 
-fn describe(report: &Report) -> String {
+fn describe(report: &Report) -> Vec<String> {
     let status = &report.cluster;
     let mut lines = vec![match status.size {
         0 if voters(status) == 1 => "1 voter (static membership)".to_owned(),
@@ -198,8 +197,8 @@ fn describe(report: &Report) -> String {
     lines.extend(members.iter().copied().map(line));
     lines.extend(describe_tolerance(status));
     lines.extend(members.iter().copied().filter_map(defrag_line));
-    lines.extend(report.findings.iter().map(report::describe));
-    lines.join("\n")
+    lines.extend(report.findings.iter().flat_map(report::describe));
+    lines
 }
 
 fn responding_voters(status: &MembersResponse) -> usize {

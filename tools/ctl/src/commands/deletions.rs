@@ -145,8 +145,6 @@ fn read_backup(
 }
 
 fn show(out: &mut Text, incident: &Incident) {
-    // Names come from keys, which may have control characters.
-    let mut line = |text: String| out.line(text.replace(char::is_control, "\u{fffd}"));
     let time = rfc3339(incident.deleted_at);
     let title = &incident.title;
     let namespace = match &incident.namespace[..] {
@@ -157,9 +155,9 @@ fn show(out: &mut Text, incident: &Incident) {
         1 => String::new(),
         count => format!(" ({count} objects)"),
     };
-    line(format!("{time}  {title}{namespace}{count}"));
-    line(format!("  {}", incident.command));
-    incident.notes.iter().for_each(|text| line(format!("  # {text}")));
+    out.line(format!("{time}  {title}{namespace}{count}"));
+    out.line(format!("  {}", incident.command));
+    out.lines(incident.notes.iter().map(|text| format!("  # {text}")));
 }
 
 /// Says what the list may lack.

@@ -161,7 +161,7 @@ impl Examination {
     fn print(&self, print: Printer) -> Result<(), Failure> {
         match print.format {
             Format::Json => print.line(self.json()),
-            Format::Simple => print.line(self.text()),
+            Format::Simple => print.lines(self.lines()),
             Format::Fields | Format::Table | Format::Protobuf => Err(print.unsupported()),
         }
     }
@@ -184,8 +184,8 @@ impl Examination {
         report
     }
 
-    fn text(&self) -> String {
-        let mut lines: Vec<_> = self.findings.iter().map(describe).collect();
+    fn lines(&self) -> Vec<String> {
+        let mut lines: Vec<_> = self.findings.iter().flat_map(describe).collect();
         lines.extend(self.notes.iter().map(|note| format!("note: {note}")));
         if let Some(reason) = &self.skip_reason {
             let checks = NEEDS_QUORATE.map(Check::name).join(", ");
@@ -197,6 +197,6 @@ impl Examination {
             1 => "1 problem found".to_owned(),
             count => format!("{count} problems found"),
         });
-        lines.join("\n")
+        lines
     }
 }

@@ -222,7 +222,7 @@ async fn range_at(
 async fn read_compacted(
     context: &Context,
     range: RangeRequest,
-    mut compacted: Failure,
+    compacted: Failure,
 ) -> Result<RangeResponse, Failure> {
     let at = inspect::Moment { revision: range.revision, time: 0 };
     match range_at(context, range, at).await {
@@ -233,10 +233,7 @@ async fn read_compacted(
         {
             Err(compacted)
         }
-        Err(failure) => {
-            compacted.text += &format!("\n{}", failure.text);
-            Err(compacted)
-        }
+        Err(failure) => Err(compacted.with_details([failure.text])),
     }
 }
 

@@ -342,7 +342,7 @@ fn show(out: &mut Text, row: &RevisionSummary, unread: i64) {
         line += &format!("  [{}]", row.manager);
     }
     if !row.user.is_empty() {
-        line += &format!("  by {}", key(row.user.as_bytes()));
+        line += &format!("  by {}", row.user);
     }
     out.line(line);
     for change in &row.keys {

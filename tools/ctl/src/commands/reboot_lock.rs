@@ -90,10 +90,10 @@ async fn status(Context { print, .. }: &Context, group: &Group<'_>) -> Result<()
     let semaphore = group.read().await?;
     let free = semaphore.free();
     let max = semaphore.max();
-    print.line(format_args!("Available: {free}\nMax: {max}"))?;
+    print.lines([format!("Available: {free}"), format!("Max: {max}")])?;
     let holders = semaphore.holders();
     if !holders.is_empty() {
-        print.line("\nMACHINE ID")?;
+        print.lines(["", "MACHINE ID"])?;
     }
     for (holder, since) in holders {
         let since = since.and_then(|s| s.checked_mul(1000));

@@ -123,7 +123,7 @@ impl Recover {
         let Findings { response, blueprints, origin, has_separate_deletions } =
             self.find(context, search).await?;
         if !self.apply {
-            print.response(&response, |out| out.text(&response.manifests))?;
+            print.response(&response, |out| out.yaml(&response.manifests))?;
         }
         self.print_notes(&response);
         let completeness = self.check(&response);
@@ -273,12 +273,12 @@ impl Recover {
         free_space: Option<Space>,
         completeness: Result<(), Failure>,
     ) -> Result<(), Failure> {
-        let interrupted = |error| failed(format!("{error}\n{REPEAT}"));
+        let interrupted = |error| failed(error).with_details([REPEAT]);
         let mut plan = Plan::new(blueprints, &mut self.kubectl).map_err(interrupted)?;
         let pending = plan.pending();
-        print.line(format_args!(
-            "Plan for context {cluster}:\n{plan}Objects to recover: {pending}"
-        ))?;
+        print.line(format_args!("Plan for context {cluster}:"))?;
+        print.lines(plan.lines())?;
+        print.line(format_args!("Objects to recover: {pending}"))?;
         let completeness = completeness.and(match plan.blocked() {
             0 => Ok(()),
             count => Err(failed(format!("blocked objects: {count}"))),
@@ -297,10 +297,9 @@ impl Recover {
         if let Err(failure) = &completeness
             && !self.allow_partial
         {
-            return Err(failed(format!(
-                "{}\nnothing was written: to continue without what is missing, use --allow-partial",
-                failure.text
-            )));
+            return Err(failed(&failure.text).with_details([
+                "nothing was written: to continue without what is missing, use --allow-partial",
+            ]));
         }
         if !self.yes {
             ask_for_consent("recover", QUESTION)?;

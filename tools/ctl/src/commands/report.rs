@@ -91,9 +91,9 @@ impl Report {
     }
 }
 
-/// A finding as the commands print it.
-pub(super) fn describe(Finding { check, problem, action, .. }: &Finding) -> String {
-    format!("{check}: {problem}\n    {action}")
+/// The lines of a finding.
+pub(super) fn describe(Finding { check, problem, action, .. }: &Finding) -> [String; 2] {
+    [format!("{check}: {problem}"), format!("    {action}")]
 }
 
 pub(super) fn split_brain(problem: String, rescue: &str) -> Finding {
@@ -253,8 +253,7 @@ pub(super) async fn explain_login(client: &Client, mut failure: Failure) -> Fail
         Some(Reason::NoEndpoints) => return failure,
         _ => "",
     };
-    failure.text.extend(without_login(client).await.map(|text| format!("\n{text}")));
-    failure
+    failure.with_details(without_login(client).await.unwrap_or_default().lines())
 }
 
 #[cfg(test)]

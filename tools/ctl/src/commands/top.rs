@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::clients;
 use crate::context::Context;
-use crate::print::{Format, columns, key, size};
+use crate::print::{Format, columns, count, key, size};
 
 /// Number of clients of each member whose rates are calculated.
 const CLIENTS: u32 = 10_000;
@@ -87,9 +87,9 @@ impl Top {
             let now = self.sample(context, before.revision).await?;
             let rates = Rates::between(&before, &now, self.limit);
             before = now;
-            let text = match context.print.format {
-                Format::Simple => rates.text(),
-                Format::Json => rates.json(),
+            let lines = match context.print.format {
+                Format::Simple => rates.lines(),
+                Format::Json => vec![rates.json()],
                 Format::Fields | Format::Table | Format::Protobuf => {
                     return Err(context.print.unsupported());
                 }
@@ -98,7 +98,7 @@ impl Top {
                 // Clear the screen.
                 context.print.bytes(b"\x1b[H\x1b[J")?;
             }
-            context.print.line(text)?;
+            context.print.lines(lines)?;
             if self.once {
                 return Ok(());
             }
@@ -165,11 +165,11 @@ fn lease_clients(members: &[MemberActivity], limit: usize) -> Vec<LeaseClient> {
     clients
 }
 
-fn lease_table(clients: &[LeaseClient]) -> String {
+fn lease_table(clients: &[LeaseClient]) -> Vec<String> {
     if clients.is_empty() {
-        return String::new();
+        return Vec::new();
     }
-    let table = columns(clients, |client| {
+    columns(clients, |client| {
         let host = if client.host.is_empty() { "unix socket" } else { &client.host };
         let user = if client.user.is_empty() { "-" } else { &client.user };
         vec![
@@ -178,8 +178,7 @@ fn lease_table(clients: &[LeaseClient]) -> String {
             ("LEASES GRANTED", client.granted.to_string()),
             ("REVOKED", client.revoked.to_string()),
         ]
-    });
-    format!("{table}\n")
+    })
 }
 
 /// The rate of each kind of request to a member.
@@ -253,7 +252,7 @@ impl Rates {
         self.busiest.extend(busy(before, now, elapsed_s));
     }
 
-    fn text(&self) -> String {
+    fn lines(&self) -> Vec<String> {
         let total: f64 = self.requests.iter().map(|request| request.per_s).sum();
         let requests = columns(&self.requests, |request| {
             let latency = match request.p99_s {
@@ -288,17 +287,23 @@ impl Rates {
             vec![("WRITES/S", rate(*per_s)), ("PREFIX", name.clone())]
         });
         let leases = lease_table(&self.lease_clients);
-        let missing = self.missing.iter();
-        let missing = missing.map(|(name, reason)| format!("{name} {reason}: not included\n"));
-        let missing: String = missing.collect();
-        format!(
-            "{} requests/s, {} client{}, revision {}\n{missing}\n{syncs}\n{requests}\n\
-             {clients}\n{leases}{writes}",
+        let mut lines = vec![format!(
+            "{} requests/s, {}, revision {}",
             rate(total),
-            self.clients,
-            if self.clients == 1 { "" } else { "s" },
+            count(self.clients, "client", "clients"),
             self.revision,
-        )
+        )];
+        for (name, reason) in &self.missing {
+            lines.push(format!("{name} {reason}: not included"));
+        }
+        lines.push(String::new());
+        for table in [syncs, requests, clients, leases, writes] {
+            if !table.is_empty() {
+                lines.extend(table);
+                lines.push(String::new());
+            }
+        }
+        lines
     }
 
     fn json(&self) -> String {

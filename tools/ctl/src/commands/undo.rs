@@ -10,7 +10,7 @@ use quorate_client::cli::failure::Failure;
 use quorate_client::cli::progress::Progress;
 use quorate_client::cli::time::{MOMENT, moment};
 use quorate_proto::inspect::{Moment, UndoRequest, UndoResponse};
-use quorate_proto::shell::quote;
+use quorate_proto::shell::quote_bytes;
 
 use self::chooser::Choice;
 use self::preview::{Preview, left_out_line, newer_keys, summary};
@@ -129,9 +129,10 @@ impl Undo {
         } else {
             self.write_at_once(context, request, &preview).await
         };
-        result.map_err(|mut failure| {
+        result.map_err(|failure| {
             if failure.reason == Some(Reason::KeyChanged) {
-                failure.text += "\nto leave the keys alone that others write, use --keep-newer";
+                let advice = "to leave the keys alone that others write, use --keep-newer";
+                return failure.with_details([advice]);
             }
             failure
         })
@@ -220,10 +221,8 @@ impl Undo {
         let newer_count = newer_keys(&request, &outcome);
         if !outcome.is_done && newer_count == 0 && preview.restored + preview.deleted > 0 {
             let left_out = outcome.keys.iter().filter_map(left_out_line);
-            let reasons = left_out.collect::<Vec<_>>().join("\n");
-            return Err(Failure::error(format!(
-                "nothing was written because the keys can no longer be restored:\n{reasons}"
-            )));
+            let text = "nothing was written because the keys can no longer be restored:";
+            return Err(Failure::error(text).with_details(left_out));
         }
         context.print.response(&outcome, |out| {
             // A lease may have ended since the difference was printed.
@@ -268,9 +267,7 @@ impl Undo {
             let status = format!("{done} of {total} keys");
             progress.report(|| format!("undone: {status}"));
             let step = context.client.write(request.clone()).await.map_err(|error| {
-                let mut failure = Failure::from(error);
-                failure.text += &format!("\nstopped after {status}; {advice}");
-                failure
+                Failure::from(error).with_details([format!("stopped after {status}; {advice}")])
             })?;
             outcome.restored += step.restored;
             outcome.deleted += step.deleted;
@@ -327,11 +324,7 @@ impl Undo {
         ];
         let mut arguments = String::new();
         arguments.extend(flags.iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| *flag));
-        arguments.extend(keys.keys.iter().map(|key| match key.to_str() {
-            Some("") => " ''".to_owned(),
-            Some(text) => format!(" {}", quote(text)),
-            None => format!(" $'{}'", bytes(key).escape_ascii()),
-        }));
+        arguments.extend(keys.keys.iter().map(|key| format!(" {}", quote_bytes(&bytes(key)))));
         arguments
     }
 
@@ -381,9 +374,12 @@ async fn read_preview(context: &Context, request: &UndoRequest) -> Result<UndoRe
             call.await
         }
     };
-    let preview = result.map_err(|mut failure| {
+    let preview = result.map_err(|failure| {
         if failure.reason == Some(Reason::PermissionDenied) && request.key.is_empty() {
-            failure.text += "\nto undo only your own keys of this revision, add --only-permitted-keys or --prefix PREFIX";
+            return failure.with_details([
+                "to undo only your own keys of this revision, add --only-permitted-keys or \
+                 --prefix PREFIX",
+            ]);
         }
         failure
     })?;

@@ -79,26 +79,29 @@ impl Upgrade {
         let notes: Vec<_> =
             obstacles.is_empty().then(|| availability(&report.cluster)).into_iter().collect();
         let version = target.version;
-        print.line(match print.format {
+        let (heading, details) = match print.format {
             Format::Json => {
-                json!({"version": version, "obstacles": obstacles, "order": order, "notes": notes})
-                    .to_string()
+                let report = json!({
+                    "version": version, "obstacles": obstacles, "order": order, "notes": notes
+                });
+                (report.to_string(), Vec::new())
             }
             Format::Simple if !obstacles.is_empty() => {
-                format!("not safe to switch to {version} now:\n  {}", obstacles.join("\n  "))
+                (format!("not safe to switch to {version} now:"), obstacles.clone())
             }
-            Format::Simple if order.is_empty() && finish::is_pending(&report.cluster) => format!(
-                "all members run {version}\n  when you no longer need a rollback, run `quoratectl \
-                 upgrade finish`"
-            ),
-            Format::Simple if order.is_empty() => format!("all members run {version}"),
-            Format::Simple => format!(
-                "switch to {version} in this order: {}\n  {}",
-                order.join(", "),
-                notes.join("\n  ")
+            Format::Simple if order.is_empty() => {
+                let advice = "when you no longer need a rollback, run `quoratectl upgrade finish`";
+                let advice = finish::is_pending(&report.cluster).then(|| advice.to_owned());
+                (format!("all members run {version}"), advice.into_iter().collect())
+            }
+            Format::Simple => (
+                format!("switch to {version} in this order: {}", order.join(", ")),
+                notes.into_iter().map(String::from).collect(),
             ),
             Format::Fields | Format::Table | Format::Protobuf => return Err(print.unsupported()),
-        })?;
+        };
+        print.line(heading)?;
+        print.lines(details.iter().map(|line| format!("  {line}")))?;
         if obstacles.is_empty() { Ok(()) } else { Err(Failure::exit(1)) }
     }
 }

@@ -58,15 +58,18 @@ impl Migrate {
             Login::from_flags(self.from_user.as_deref(), self.from_password_file.as_deref())?;
         let to = self.target_login(&from)?;
         let files = [&self.from_cacert, &self.from_cert, &self.from_key];
-        Ok([self.settings(self.source_urls(), from, files), self.target(to)])
+        Ok([self.settings(self.source_urls(), from, files), self.target(to)?])
     }
 
-    fn target(&self, login: Login) -> Settings {
+    fn target(&self, login: Login) -> Result<Settings, String> {
         let files = [&self.to_cacert, &self.to_cert, &self.to_key];
         let mut settings = self.settings(self.target_urls(), login, files);
         // Before the switch, the variables may still describe etcd.
         let is_like_ctl = self.confirm_switch && self.to.is_none();
         if is_like_ctl && let Some(urls) = variable("ETCDCTL_ENDPOINTS") {
+            if quorate_net::has_secret_url(&urls) {
+                return Err("ETCDCTL_ENDPOINTS has a URL with a login or a query: remove it".into());
+            }
             settings.endpoints = urls.split(',').map(str::to_owned).collect();
         }
         if is_like_ctl && settings.cert.is_none() {
@@ -76,7 +79,7 @@ impl Migrate {
         if settings.cacert.is_none() && (is_like_ctl || self.target_urls().contains("https://")) {
             settings.cacert = variable("ETCDCTL_CACERT").map(PathBuf::from);
         }
-        settings
+        Ok(settings)
     }
 
     fn target_login(&self, source_login: &Login) -> Result<Login, String> {

@@ -227,7 +227,7 @@ impl Report {
         }
     }
 
-    pub(super) fn text(&self, now: Duration) -> String {
+    pub(super) fn lines(&self, now: Duration) -> Vec<String> {
         let minutes = now.saturating_sub(self.started_at).as_secs() / 60;
         let hours = minutes / 60;
         let minutes = minutes % 60;
@@ -254,7 +254,7 @@ impl Report {
             lines.push(format!("Limits: {state}"));
         }
         lines.extend(self.details());
-        lines.join("\n")
+        lines
     }
 
     fn details(&self) -> Vec<String> {

@@ -4,12 +4,14 @@
 //! it the locks of data directories that members in that process are about to open again.
 
 mod crowd;
+mod hostile_names;
 mod init;
 mod leases;
 mod log_lines;
 mod migrate;
 mod program;
 mod revocation;
+mod secret_urls;
 mod settings;
 mod snapshot;
 #[cfg(target_os = "linux")]

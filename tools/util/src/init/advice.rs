@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use quorate_proto::shell;
+use quorate_proto::shell::quote_path as quote;
 
 use super::backup;
 use super::host::Host;
@@ -120,8 +120,4 @@ fn start_commands(dir: &Path, hosts: &[Host]) -> String {
     "Install the package on each machine, copy the machine's folder there, and run as root:\n  \
      FOLDER/install.sh\n  systemctl enable --now quorate"
         .to_owned()
-}
-
-fn quote(path: &Path) -> String {
-    shell::quote(&path.to_string_lossy())
 }

@@ -153,7 +153,7 @@ ETCD_CONSOLE=read
 fn client_variables(path: &Path, hosts: &[Host]) -> String {
     let endpoints: Vec<_> = hosts.iter().map(|host| host.url(CLIENT_PORT)).collect();
     let endpoints = endpoints.join(",");
-    let path = shell::quote(&path.to_string_lossy());
+    let path = shell::quote_path(path);
     format!(
         "\
 # Source this file to use quoratectl as root. If you move this folder, correct the next line.

@@ -93,7 +93,7 @@ impl ApiServer for Kubectl {
             let object = serde_json::from_slice(&output.stdout).map(Value::Object);
             return object.map_err(|error| unreachable(format!("invalid response: {error}")));
         }
-        let message = String::from_utf8_lossy(&output.stderr).trim().replace(char::is_control, " ");
+        let message = String::from_utf8_lossy(&output.stderr).trim().replace('\n', " ");
         Err(match REASONS.into_iter().find(|(text, _)| message.contains(text)) {
             Some((_, kind)) => ApiError { kind, message },
             None => unreachable(format!("kubectl failed ({}): {message}", output.status)),

@@ -101,7 +101,7 @@ impl Preview<'_> {
         } else if response.needs_steps {
             out.line("too large for one transaction: clients will see the keys change in steps");
         }
-        out.line(CLIENTS);
+        out.lines(CLIENTS.lines());
         if response.kubernetes_objects > 0 {
             let keys = count(response.kubernetes_objects, "key belongs", "keys belong");
             out.line(format_args!(
@@ -110,7 +110,7 @@ impl Preview<'_> {
             if !response.recover_command.is_empty() {
                 out.line(format_args!("  {}", response.recover_command));
             }
-            out.line(RISKS);
+            out.lines(RISKS.lines());
         }
     }
 }

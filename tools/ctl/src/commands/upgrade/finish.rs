@@ -27,10 +27,9 @@ pub(super) async fn run(context: &Context, cluster: &MembersResponse) -> Result<
     }
     let obstacles: Vec<_> = cluster.members.iter().filter_map(obstacle).collect();
     if !obstacles.is_empty() {
-        let obstacles = obstacles.join("\n  ");
-        return Err(Failure::error(format!(
-            "cannot switch to data format {FORMAT}, and nothing was changed:\n  {obstacles}"
-        )));
+        let text = format!("cannot switch to data format {FORMAT}, and nothing was changed:");
+        let lines = obstacles.iter().map(|obstacle| format!("  {obstacle}"));
+        return Err(Failure::error(text).with_details(lines));
     }
     let response = client.write(FinishUpgradeRequest {}).await.map_err(inspect_failure)?;
     let format = response.data_format;
