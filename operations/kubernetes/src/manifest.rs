@@ -61,6 +61,13 @@ pub(crate) const JOB_LABELS: [&str; 4] = [
 /// Versions that are stored, but not served by default. Their `v1` has the same fields.
 const STORED_BETAS: [&str; 3] =
     ["apiregistration.k8s.io/v1beta1", "resource.k8s.io/v1beta2", "storage.k8s.io/v1beta1"];
+/// The same in Kubernetes 1.36 or 1.37. Earlier versions serve these kinds only as betas, so the
+/// object must show that a client has used `v1`.
+const RECENT_BETAS: [&str; 3] = [
+    "admissionregistration.k8s.io/v1beta1",
+    "certificates.k8s.io/v1beta1",
+    "storagemigration.k8s.io/v1beta1",
+];
 
 /// An object for `kubectl apply`.
 #[derive(Debug)]
@@ -78,7 +85,7 @@ pub enum Omission {
     #[error("Secrets are omitted by default (use --show-secrets)")]
     Secret,
     /// The manifest would lack the field at this path (MANIFEST-2).
-    #[error("it has a field unknown to Kubernetes 1.34 ({0}): see `get --decode --rev`")]
+    #[error("it has a field unknown to Kubernetes 1.37 ({0}): see `get --decode --rev`")]
     UnknownField(String),
     /// It cannot be read, or its manifest is too large.
     #[error(transparent)]
@@ -164,15 +171,24 @@ impl Object {
         {
             return Err(Omission::UnknownField(path));
         }
-        let version = self.fields["apiVersion"].as_str().unwrap_or_default();
-        if STORED_BETAS.contains(&version)
-            && let Some((group, _)) = version.split_once('/')
-        {
-            object["apiVersion"] = format!("{group}/v1").into();
-        } else if version == "apiextensions.k8s.io/v1beta1" {
+        if let Some(version) = self.served_version() {
+            object["apiVersion"] = version.into();
+        } else if self.fields["apiVersion"] == "apiextensions.k8s.io/v1beta1" {
             definition::convert_to_v1(&mut object);
         }
         Ok((object, warning))
+    }
+
+    /// Returns the `v1` of a stored beta, if the API server serves that instead.
+    fn served_version(&self) -> Option<String> {
+        let version = self.fields["apiVersion"].as_str()?;
+        let (group, _) = version.split_once('/')?;
+        let stable = format!("{group}/v1");
+        let has_used_it =
+            managed_fields(&self.fields).iter().any(|entry| entry["apiVersion"] == stable);
+        let is_served =
+            STORED_BETAS.contains(&version) || (RECENT_BETAS.contains(&version) && has_used_it);
+        is_served.then_some(stable)
     }
 
     /// Returns `metadata.uid`, or an empty text.

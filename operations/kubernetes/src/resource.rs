@@ -3,7 +3,7 @@
 //! No API server is asked. So a custom resource is known by its plural, which is in its keys, and
 //! by a singular that has a regular plural, but not by its short names.
 //!
-//! Source: `kubectl api-resources` of Kubernetes 1.34.
+//! Source: `kubectl api-resources` of Kubernetes 1.34, and the discovery document of 1.37.
 
 use std::fmt;
 
@@ -27,7 +27,10 @@ const BUILT_IN: [(&str, &str); 18] = [
     ("apps", "controllerrevision daemonset,ds deployment,deploy replicaset,rs statefulset,sts"),
     ("autoscaling", "horizontalpodautoscaler,hpa"),
     ("batch", "cronjob,cj job"),
-    ("certificates.k8s.io", "certificatesigningrequest,csr"),
+    (
+        "certificates.k8s.io",
+        "certificatesigningrequest,csr clustertrustbundle podcertificaterequest",
+    ),
     ("coordination.k8s.io", "lease"),
     ("discovery.k8s.io", "endpointslice"),
     ("flowcontrol.apiserver.k8s.io", "flowschema prioritylevelconfiguration"),
@@ -35,7 +38,10 @@ const BUILT_IN: [(&str, &str); 18] = [
     ("node.k8s.io", "runtimeclass"),
     ("policy", "poddisruptionbudget,pdb"),
     ("rbac.authorization.k8s.io", "clusterrole clusterrolebinding role rolebinding"),
-    ("resource.k8s.io", "deviceclass resourceclaim resourceclaimtemplate resourceslice"),
+    (
+        "resource.k8s.io",
+        "deviceclass devicetaintrule resourceclaim resourceclaimtemplate resourceslice",
+    ),
     ("scheduling.k8s.io", "priorityclass,pc"),
     (
         "storage.k8s.io",

@@ -391,6 +391,51 @@ fn a_job_keeps_only_a_manual_selector() {
     assert_eq!(job(true).matches("uid-1").count(), 2);
 }
 
+fn stored_manifest(api_version: &str, kind: &str, object: &[u8]) -> String {
+    let object = decode(&protobuf(api_version, kind, object)).expect("it is from Kubernetes");
+    object.expect("it is valid").manifest(false).expect("it has one").yaml
+}
+
+#[test]
+fn a_csi_driver_with_the_defaults_of_1_37_has_a_manifest() {
+    let object = [field(1, field(1, "disks")), field(2, [8, 1, 11 << 3, 0])].concat();
+    let yaml = stored_manifest("storage.k8s.io/v1", "CSIDriver", &object);
+    let spec = "spec:\n  attachRequired: true\n  preventPodSchedulingIfMissing: false\n";
+    assert!(yaml.ends_with(spec), "{yaml}");
+}
+
+#[test]
+fn a_mutating_admission_policy_has_a_manifest_in_a_version_that_is_served() {
+    let group = "admissionregistration.k8s.io";
+    let mutation = [field(2, "JSONPatch"), field(4, field(1, "patches"))].concat();
+    let spec = "spec:
+  mutations:
+  - jsonPatch:
+      expression: patches
+    patchType: JSONPatch
+";
+    // As in Kubernetes 1.37, 1.36 and 1.35.
+    for (stored, written) in [("v1", "v1"), ("v1beta1", "v1"), ("v1beta1", "v1beta1")] {
+        let metadata = field(17, field(3, format!("{group}/{written}")));
+        let object = [field(1, metadata), field(2, field(4, &mutation))].concat();
+        let yaml =
+            stored_manifest(&format!("{group}/{stored}"), "MutatingAdmissionPolicy", &object);
+        assert!(yaml.starts_with(&format!("apiVersion: {group}/{written}\n")), "{yaml}");
+        assert!(yaml.ends_with(spec), "{yaml}");
+    }
+}
+
+#[test]
+fn a_kind_that_a_newer_version_has_removed_still_has_a_manifest() {
+    let object = field(1, field(1, "old"));
+    for (api_version, kind) in [
+        ("storagemigration.k8s.io/v1alpha1", "StorageVersionMigration"),
+        ("scheduling.k8s.io/v1alpha2", "Workload"),
+    ] {
+        assert!(stored_manifest(api_version, kind, &object).contains("name: old"), "{kind}");
+    }
+}
+
 /// MANIFEST-2.
 #[test]
 fn an_object_with_hidden_or_unknown_fields_has_no_manifest() {
