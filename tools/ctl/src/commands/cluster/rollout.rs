@@ -104,7 +104,7 @@ async fn replace_next(api: &KubeApi, pods: &[Pod], role: Role) -> Result<(), Fai
         Step::Done => return Ok(()),
         Step::Replace(pod) => {
             api.delete(pod).await?;
-            format!("deleted {}, which was outdated", pod.name)
+            format!("replacing the outdated pod {}", pod.name)
         }
         Step::WaitFor(pod) => format!("{} is not ready", pod.name),
         Step::WaitForQuorum => "too few pods are ready for a quorum: check their logs".to_owned(),
