@@ -3,17 +3,19 @@
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::io::Read as _;
+use std::time::Duration;
 
 use bytes::BytesMut;
 use flate2::Compression;
 use flate2::bufread::{GzDecoder, GzEncoder};
-use futures_util::future::join_all;
 use http::Request;
 use prost::Message;
 use quorate_embedded::{Member, block_on};
+use quorate_net::memory::Purpose;
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
+use quorate_proto::v3electionpb::CampaignRequest;
 use quorate_testkit::grpc;
 
 use super::users::enable;
@@ -143,20 +145,26 @@ fn gzip_does_not_get_around_the_size_limit_or_the_login() {
 
 /// ENCODING-1, ENCODING-2
 #[test]
-fn gzip_requests_that_exceed_the_memory_are_refused() {
+fn a_gzip_request_reserves_its_decompressed_size() {
     block_on(async {
-        let member = Member::start_with(|config| {
-            config.member.memory_limit_bytes = Some(32 << 20);
-            config.member.max_request_bytes = 32 << 20;
-        });
-        let member = member.await;
-        // Within the size limit, but larger than the pool.
-        let bomb = flagged(&gzip(&vec![0; 1 << 20]).repeat(32));
-        for (code, message) in join_all([PUT, WATCH].map(|path| call(&member, path, &bomb))).await {
-            assert_eq!(code, 8, "{message}");
-            assert!(!message.starts_with("grpc:"), "{message}");
+        const CAMPAIGN: &str = "/v3electionpb.Election/Campaign";
+        let member = Member::start().await;
+        let campaign = |value: Vec<u8>| {
+            compressed(&CampaignRequest { name: "a".into(), lease: 0, value: value.into() })
+        };
+        assert_eq!(call(&member, CAMPAIGN, &campaign(Vec::new())).await.0, 0);
+        // The second candidate keeps its request while it waits.
+        let mut sender = grpc::connect(member.client.address.port()).await.unwrap();
+        let head = grpc::request(CAMPAIGN).header(GZIP.0, GZIP.1).body(()).unwrap();
+        let (_response, mut request) = sender.send_request(head, false).unwrap();
+        request.send_data(campaign(vec![0; 1 << 20]).into(), true).unwrap();
+        let mut kv = KvClient::new(member.channel().await);
+        while kv.range(grpc::range_between("a", "b")).await.unwrap().into_inner().count < 2 {
+            tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        assert_eq!(call(&member, PUT, &compressed(&grpc::put("k", "v"))).await.0, 0);
+        let usage = member.node.metrics().network.memory.usage();
+        assert!(usage.bytes[Purpose::Input as usize] >= 1 << 20);
+        request.send_reset(h2::Reason::CANCEL);
         member.stop().await;
     });
 }
