@@ -58,7 +58,7 @@ template:
 {{- if and .Values.rollout.guard (ne .Values.updateStrategy.type "OnDelete") }}
 {{- $name := include "quorate.fullname" . }}
 {{- include "quorate.rolloutAccount" (list . "-rollout") }}
-{{- /* Not a Job: `kubectl rollout restart` and post-renderers change the pods without a new one. */}}
+{{- /* Not a Job: `kubectl rollout restart` and post-renderers would start none. */}}
 ---
 apiVersion: apps/v1
 kind: Deployment

@@ -12,13 +12,13 @@ spec:
   serviceName: "{{ $name }}{{ $suffix }}-headless"
   # With OrderedReady, the first pod would wait for a quorum, and the second for the first.
   podManagementPolicy: Parallel
-  {{- /* The Deployment in rollout.yaml replaces the pods, because Kubernetes ignores the quorum. */}}
+  {{- /* Kubernetes ignores the quorum, so the Deployment in rollout.yaml replaces the pods. */}}
   {{- $type := .Values.rollout.guard | ternary "OnDelete" .Values.updateStrategy.type }}
   updateStrategy:
     type: {{ $type }}
     {{- /*
-    Kubernetes refuses OnDelete while rollingUpdate has its defaults. An upgrade removes them only if
-    the previous revision had this field and the new one omits it: server-side apply ignores null.
+    Kubernetes refuses OnDelete while rollingUpdate has its defaults. An upgrade removes them only
+    if the old revision had this field and the new one omits it: server-side apply ignores null.
     */}}
     {{- if eq $type "RollingUpdate" }}
     rollingUpdate: {partition: 0}

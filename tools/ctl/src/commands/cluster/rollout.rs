@@ -76,7 +76,7 @@ async fn check_rolled_out(api: &KubeApi, name: &str) -> Result<(), Failure> {
     let sets = [Some(voters(api, name).await?), replicas(api, name).await?];
     match sets.into_iter().flatten().find(|set| !set.is_rolled_out) {
         Some(set) => Err(Failure::error(format!(
-            "{} has pods that are unready or outdated: see `kubectl logs deployment/{name}-rollout`",
+            "{} has unready or outdated pods: see `kubectl logs deployment/{name}-rollout`",
             set.name
         ))),
         None => Ok(()),
