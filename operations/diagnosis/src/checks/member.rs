@@ -178,9 +178,12 @@ impl Report<'_> {
             (
                 "--root-password-file",
                 &self.status.root_password_flaw,
-                "save it as one line of UTF-8 without a byte order mark, and restart the member. To \
-                 give root that password, run `quorate util reset-root-password`, and update its \
-                 clients",
+                &format!(
+                    "save it as one line of UTF-8 without a byte order mark, and restart the \
+                     member. To give root that password, run `quorate util reset-root-password \
+                     --data-dir={}` on its host, and update root's clients",
+                    quorate_proto::shell::quote(&self.status.data_dir)
+                ),
             ),
         ];
         let mut findings = Vec::new();
