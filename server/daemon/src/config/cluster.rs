@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use quorate_net::Url;
 use quorate_net::tls::Transport;
+use quorate_net::{Url, has_secret_url};
 
 use super::error::{SettingError, invalid};
 use super::syntax::list;
@@ -86,7 +86,8 @@ pub enum ClusterState {
 pub fn parse_peer_urls(text: &str) -> Result<PeerUrls, SettingError> {
     let mut members = PeerUrls::new();
     for pair in list::<Vec<_>>(text) {
-        let parts = pair.split_once('=');
+        // If the name is missing, the first `=` may be that of a query, which must not be shown.
+        let parts = pair.split_once('=').filter(|(name, _)| !has_secret_url(name));
         let Some((name, url)) = parts.filter(|(_, url)| !url.is_empty()) else {
             return invalid(format!("{pair:?} does not have the form name=URL"));
         };

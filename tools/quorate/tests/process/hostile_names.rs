@@ -25,7 +25,7 @@ enum Shows {
 /// directory, `$BACKUP` for the backup, and `$URL` for the client URL.
 const WHILE_RUNNING: &[(Shows, &str)] = &[
     (Shows::Name, "quoratectl status"),
-    (Shows::Name, "quoratectl doctor"),
+    (Shows::Nothing, "quoratectl doctor"),
     (Shows::Name, "quoratectl top --once --interval=10ms"),
     (Shows::Name, "quoratectl du"),
     (Shows::Name, "quoratectl du --write-out=table"),
@@ -57,7 +57,6 @@ const WHILE_RUNNING: &[(Shows, &str)] = &[
     (Shows::Nothing, "quoratectl version"),
     (Shows::Nothing, "quoratectl options"),
     (Shows::Nothing, "quoratectl completion bash"),
-    (Shows::Name, "quoratectl snapshot save $NAME.db"),
     (Shows::Name, "quorate rescue --data-dir=$DATA"),
     (Shows::Name, "quorate restore --data-dir=$DATA --from=$NAME.db"),
     (Shows::Nothing, "quorate restore --list --from=$BACKUP"),
@@ -77,10 +76,10 @@ const WHILE_STOPPED: &[(Shows, &str)] = &[
     (Shows::Nothing, "quorate util snapshot status $NAME.db"),
     (Shows::Name, "quorate util snapshot restore $NAME.db --data-dir=$NAME.2 --name=$NAME"),
     (Shows::Name, "quorate util import $NAME.db --data-dir=$NAME.3 --confirm-retention"),
-    (Shows::Nothing, "quorate util verify --data-dir=$DATA"),
-    (Shows::Name, "quorate util export --data-dir=$DATA $NAME.export"),
+    (Shows::Nothing, "quorate util verify $DATA"),
+    (Shows::Name, "quorate util export $DATA $NAME.export"),
     (Shows::Name, "quorate util revert --data-dir=$NAME.3"),
-    (Shows::Nothing, "quorate util force-new-cluster --data-dir=$DATA"),
+    (Shows::Name, "quorate util force-new-cluster --data-dir=$DATA"),
     (Shows::Name, "quorate util move-aside --data-dir=$NAME.2"),
 ];
 
@@ -104,7 +103,7 @@ impl Site {
         let path = |suffix| self.member.path(&format!("{NAME}.{suffix}")).display().to_string();
         word.replace("$NAME", NAME)
             .replace("$DATA", &path("data"))
-            .replace("$BACKUP", &path("backup"))
+            .replace("$BACKUP", &path("backup/"))
             .replace("$URL", &self.member.url())
     }
 
@@ -166,6 +165,8 @@ impl Site {
             if text.split('\n').any(|line| line.contains(is_control) || line.starts_with("forged"))
             {
                 problems.push(format!("`{line}` prints a control character: {text:?}"));
+            } else if text.contains("try '--help'") {
+                problems.push(format!("`{line}` has wrong arguments: {text:?}"));
             } else if *shows == Shows::Name && !text.contains("forged") {
                 problems.push(format!("`{line}` prints no name: {text:?}"));
             } else if text.replace("\\nforged", "").contains("\\n") && !line.contains("completion")
@@ -215,6 +216,7 @@ fn print_1_only_the_commands_of_etcdctl_print_names_as_they_are() {
     assert!(!json.trim_end().contains(is_control), "{json:?}");
     assert_eq!(json.parse::<Value>().unwrap()["members"][0]["name"], NAME);
 
+    site.run("quoratectl snapshot save $NAME.db").success();
     let mut problems = site.check(WHILE_RUNNING);
     site.member.stop();
     problems.extend(site.check(WHILE_STOPPED));
@@ -245,6 +247,8 @@ fn shell_1_the_commands_that_undo_and_a_plan_print_can_be_pasted() {
     site.paste("sh", plan.lines().last().unwrap());
     site.member.wait_ready();
     assert_eq!(site.member.get(lost_keys[0]), None);
+    // It now has a note about the old files.
+    assert_eq!(site.check(&[(Shows::Name, "quoratectl doctor")]), [""; 0]);
 }
 
 /// The command that reverts an undo, without its question.

@@ -14,7 +14,7 @@ const URLS: [&str; 2] = ["https://ann:hunter2@a.invalid:1/p", "https://a.invalid
 
 /// Settings whose values are names or keys, are never printed, or have a test below.
 const ACCEPTING: &str = "audit-log-prefixes client-cert-allowed-cn discovery discovery-endpoints \
-    discovery-password discovery-proxy discovery-token discovery-user from-user \
+    discovery-password discovery-proxy discovery-token discovery-user from-user initial-cluster \
     initial-cluster-token lost name peer-cert-allowed-cn prefix stop to-user v2-hidden v2-prefix";
 
 /// Checks that a setting is refused or may have a secret, and that no message shows it.
