@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use super::bolt::Database;
-use super::database::check_items;
 use super::file::{Defect, FileError, HashCheck, missing_hash, open_database, verify};
+use super::import::check_items;
 
 /// Opens a snapshot, and checks its hash.
 ///

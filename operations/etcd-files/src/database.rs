@@ -7,7 +7,7 @@ use prost::Message;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_store::command::{DecodeError, FIRST_FORMAT, FORMAT};
 use quorate_store::{
-    Alarm, Auth, ClusterTime, Expiry, KeyVersion, Loader, Revision, V2Event, Value, VersionFields,
+    Alarm, Auth, ClusterTime, Expiry, KeyVersion, Revision, V2Event, Value, VersionFields,
     is_dir_or_clock_row,
 };
 
@@ -288,15 +288,6 @@ pub(crate) fn for_each(
     Ok(())
 }
 
-/// Reads each item as an import does, but keeps no keys or values.
-pub(crate) fn check_items(database: &Database) -> Result<(), ImportError> {
-    let mut metadata = Metadata::read(database)?;
-    unknown_buckets(database)?;
-    metadata.versions(database, &mut |_| Ok(()))?;
-    let mut loader = Loader::default();
-    state_rows(database, &mut |row| Ok(loader.row(Bytes::copy_from_slice(row))?))
-}
-
 /// Whether etcd 3.6 or later has written the database. Such an etcd has no v2 keys.
 pub(crate) fn is_without_v2(database: &Database) -> Result<bool, ImportError> {
     const FIRST: (u32, u32) = (3, 6);
@@ -322,12 +313,4 @@ fn version(
         Ok(())
     })?;
     Ok(version)
-}
-
-/// Reads all of a file without importing it.
-#[cfg(fuzzing)]
-pub fn fuzz(file: std::fs::File) {
-    if let Ok(database) = Database::open(file) {
-        let _ = check_items(&database);
-    }
 }

@@ -192,7 +192,7 @@ impl<'a, D: Disk> Import<'a, D> {
     pub fn leased_keys(&self) -> Result<Vec<Key>, ImportError> {
         let mut loader = Loader::default();
         let mut load = |row: &[u8]| Ok(loader.row(Bytes::copy_from_slice(row))?);
-        self.head_rows(&mut load)?;
+        head_rows(&self.head, &mut load)?;
         self.directory_rows(&mut load)?;
         let directories = loader.finish()?.into_store();
         let tree = View::new(&directories, self.head.revision);
@@ -346,7 +346,7 @@ impl<'a, D: Disk> Import<'a, D> {
         &self,
         out: &mut dyn FnMut(&[u8]) -> Result<(), ImportError>,
     ) -> Result<(), ImportError> {
-        self.head_rows(out)?;
+        head_rows(&self.head, out)?;
         let mut row = Vec::new();
         let mut keys: Vec<_> =
             self.keys.versions.iter().map(|(key, all)| (key.clone(), &all[..])).collect();
@@ -362,15 +362,6 @@ impl<'a, D: Disk> Import<'a, D> {
             }
         }
         self.directory_rows(out)
-    }
-
-    fn head_rows(
-        &self,
-        out: &mut dyn FnMut(&[u8]) -> Result<(), ImportError>,
-    ) -> Result<(), ImportError> {
-        let mut rows = Vec::new();
-        self.head.rows(&mut |row| rows.push(row.to_vec()));
-        rows.iter().try_for_each(|row| out(row))
     }
 
     /// The rows after the keys. Those of a snapshot also have clock times.
@@ -399,6 +390,36 @@ impl<'a, D: Disk> Import<'a, D> {
         journal.record_end()?;
         Ok(())
     }
+}
+
+/// Reads each item as an import does, but keeps no keys or values.
+pub(crate) fn check_items(database: &Database) -> Result<(), ImportError> {
+    let mut metadata = Metadata::read(database)?;
+    unknown_buckets(database)?;
+    let last = metadata.versions(database, &mut |_| Ok(()))?;
+    let mut loader = Loader::default();
+    let mut load = |row: &[u8]| Ok(loader.row(Bytes::copy_from_slice(row))?);
+    head_rows(&head(&mut metadata, last), &mut load)?;
+    state_rows(database, &mut load)?;
+    loader.finish()?;
+    Ok(())
+}
+
+/// Reads all of a file without importing it.
+#[cfg(fuzzing)]
+pub fn fuzz(file: std::fs::File) {
+    if let Ok(database) = Database::open(file) {
+        let _ = check_items(&database);
+    }
+}
+
+fn head_rows(
+    head: &Head,
+    out: &mut dyn FnMut(&[u8]) -> Result<(), ImportError>,
+) -> Result<(), ImportError> {
+    let mut rows = Vec::new();
+    head.rows(&mut |row| rows.push(row.to_vec()));
+    rows.iter().try_for_each(|row| out(row))
 }
 
 /// The part of a checkpoint before the keys. `last` is the revision of the last version of a key.

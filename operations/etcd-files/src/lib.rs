@@ -37,13 +37,13 @@ mod writer;
 pub use check::{open, open_restorable, open_unverified};
 pub use cluster::Cluster;
 pub use data_dir::{DataDir, DataDirError};
-#[cfg(fuzzing)]
-pub use database::fuzz;
 pub use error::ImportError;
 pub use export::{ExportError, Exported, export};
 pub use file::{Defect, Download, FileError, HashCheck, Hashing, has_hash, verify};
 pub use hash_kv::{HashedVersions, KeysDigest};
 pub use history::History;
+#[cfg(fuzzing)]
+pub use import::fuzz;
 pub use import::{Import, ImportRisk, Imported, Options};
 pub use revert::StoppedMember;
 pub use source::{SnapshotHeader, Source};

@@ -138,6 +138,8 @@ fn a_v2_ttl_is_a_lease_only_for_etcd() {
     let path = case.parent.path().join("exported");
     crate::export(&state_machine, &values, &path, File::create(&path).unwrap()).unwrap();
     let database = open(&path, HashCheck::Required).unwrap();
+    // Unlike etcd's snapshots, this one has rows of directories.
+    crate::open_restorable(&path).unwrap();
 
     let mut as_etcd = Metadata::read(&database).unwrap();
     as_etcd.keep_ttl_leases();
