@@ -39,7 +39,10 @@ const NAMES: [&str; 9] = [
 /// If it has a URL with a login or a query that a message could reveal.
 pub fn check_secret_url(name: &str, value: &str) -> Result<(), SettingError> {
     if has_secret_url(value) && !REDACTED.contains(&name) && !NAMES.contains(&name) {
-        return invalid(format!("{name} does not take a URL with a login or a query: {value}"));
+        return invalid(format!(
+            "{name} needs a value without credentials, but has a URL with a login or a \
+             query: {value}"
+        ));
     }
     Ok(())
 }
