@@ -11,6 +11,12 @@ use std::rc::Rc;
 
 use granit_parser::{Event, Parser, ScanError, StrInput};
 
+/// The limit for the [`Node::size`] of all aliases. It bounds the work of those who walk the nodes,
+/// and the depth that a chain of aliases can reach.
+const MAX_ALIAS_BYTES: usize = 1 << 20;
+/// What each node counts, in addition to its text.
+const NODE_BYTES: usize = 32;
+
 /// The content of a file.
 #[derive(Debug, Default)]
 pub struct Yaml {
@@ -61,6 +67,9 @@ pub enum YamlError {
     /// An alias is inside its own anchor.
     #[error("the alias in line {0} refers to a value that contains it")]
     Cycle(usize),
+    /// Aliases repeat too much, usually because they are nested.
+    #[error("the aliases up to line {0} expand to more than 1 MiB: use fewer of them")]
+    Expansion(usize),
 }
 
 impl Yaml {
@@ -74,6 +83,7 @@ impl Yaml {
             parser: Parser::new_from_str(&text),
             line: 0,
             anchors: BTreeMap::new(),
+            alias_bytes: 0,
             replaced_keys: Vec::new(),
         };
         let mut documents = loader.nodes()?;
@@ -102,6 +112,18 @@ impl Node {
     pub fn text(&self) -> Option<&str> {
         if let Self::Scalar(text) = self { Some(text) } else { None }
     }
+
+    /// The approximate bytes of a copy in which all aliases are expanded.
+    fn size(&self) -> usize {
+        let mut bytes = NODE_BYTES + self.text().map_or(0, str::len);
+        for item in self.items() {
+            bytes += item.size();
+        }
+        for entry in self.entries() {
+            bytes += entry.key.len() + entry.value.size();
+        }
+        bytes
+    }
 }
 
 /// Builds nodes from the parser's events. The parser limits the depth.
@@ -110,6 +132,7 @@ struct Loader<'text> {
     /// The line of the last event.
     line: usize,
     anchors: BTreeMap<usize, Node>,
+    alias_bytes: usize,
     replaced_keys: Vec<String>,
 }
 
@@ -126,10 +149,7 @@ impl Loader<'_> {
                     (anchor_id, Node::List(self.nodes()?.into()))
                 }
                 Event::MappingStart { anchor_id, .. } => (anchor_id, self.mapping()?),
-                Event::Alias { anchor_id, .. } => {
-                    let node = self.anchors.get(&anchor_id).ok_or(YamlError::Cycle(self.line))?;
-                    return Ok(Some(node.clone()));
-                }
+                Event::Alias { anchor_id, .. } => return self.alias(anchor_id).map(Some),
                 Event::SequenceEnd { .. } | Event::MappingEnd { .. } => break,
                 _ => continue,
             };
@@ -141,6 +161,15 @@ impl Loader<'_> {
 
     fn nodes(&mut self) -> Result<Vec<Node>, YamlError> {
         std::iter::from_fn(|| self.node().transpose()).collect()
+    }
+
+    fn alias(&mut self, anchor_id: usize) -> Result<Node, YamlError> {
+        let node = self.anchors.get(&anchor_id).ok_or(YamlError::Cycle(self.line))?;
+        self.alias_bytes += node.size();
+        if self.alias_bytes > MAX_ALIAS_BYTES {
+            return Err(YamlError::Expansion(self.line));
+        }
+        Ok(node.clone())
     }
 
     /// Only a scalar without quotes and tag can be null: `"null"` is a string.
@@ -218,6 +247,27 @@ mod tests {
     }
 
     #[test]
+    fn aliases_expand_only_up_to_a_limit() {
+        let long_text = "x".repeat(10_000);
+        for (first, next) in [
+            ("x", "[*a, *a]"),
+            ("x", "[*a]"),
+            ("{k: v}", "{<<: *a, k: *a}"),
+            (long_text.as_str(), "[*a]"),
+        ] {
+            let mut text = format!("- &a0 {first}\n");
+            for index in 1..1000 {
+                let value = next.replace("*a", &format!("*a{}", index - 1));
+                text += &format!("- &a{index} {value}\n");
+                if index == 5 {
+                    Yaml::parse(text.as_bytes()).expect(next);
+                }
+            }
+            assert!(matches!(Yaml::parse(text.as_bytes()), Err(YamlError::Expansion(_))), "{next}");
+        }
+    }
+
+    #[test]
     fn nothing_is_dropped_or_garbled() {
         let too_deep = "[".repeat(10_000);
         for (bytes, part) in [
@@ -227,7 +277,8 @@ mod tests {
             (b"# caf\xe9\nname: caf\xe9", "line 2 is not valid UTF-8"),
             (b"<<:\nname: a", "<< in line 1"),
             (b"<<: [a]", "<< in line 1"),
-            (b"a: &a {<<: *a}", "line 1"),
+            (b"a: &a {<<: *a}", "alias in line 1"),
+            (b"a: &a 1\nb: &a [*a]", "alias in line 2"),
             (too_deep.as_bytes(), "line 1"),
         ] {
             let error = Yaml::parse(bytes).expect_err(part).to_string();
