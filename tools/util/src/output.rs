@@ -1,7 +1,7 @@
 //! The output and the exit code of a command. Each line is escaped (PRINT-1).
 
 use std::error::Error;
-use std::fmt::Display;
+use std::fmt::{self, Display};
 use std::io::{self, Write as _};
 use std::path::Path;
 use std::process::ExitCode;
@@ -14,12 +14,29 @@ pub(crate) type Result<T> = std::result::Result<T, Box<dyn Error>>;
 /// Whether the command succeeded, or the error to print.
 pub type Done = std::result::Result<bool, Box<dyn Error>>;
 
+/// Neither the arguments nor the server's settings have `--data-dir`.
+#[derive(Debug)]
+pub(crate) struct MissingDataDir;
+
+impl Display for MissingDataDir {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("pass the server's --data-dir, or set its ETCD_DATA_DIR or ETCD_CONFIG_FILE")
+    }
+}
+
+impl Error for MissingDataDir {}
+
 /// Prints the error, if any, and returns the exit code.
 pub fn finish(done: Done) -> ExitCode {
-    if let Err(error) = &done {
-        note(error);
+    match done {
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) => ExitCode::FAILURE,
+        Err(error) => {
+            note(&error);
+            // As for any other missing argument.
+            if error.is::<MissingDataDir>() { ExitCode::from(2) } else { ExitCode::FAILURE }
+        }
     }
-    ExitCode::from(u8::from(!done.unwrap_or(false)))
 }
 
 /// Prints one line.

@@ -24,7 +24,7 @@ use quorate_node::data_dir::SETTINGS_FILE;
 use quorate_rescue::{Options, WriteError};
 
 use crate::arguments::Restore;
-use crate::output::{Result, named, note};
+use crate::output::{MissingDataDir, Result, named, note};
 use crate::owner::Owner;
 
 /// Any of these in the environment shows that the operator has loaded the server's settings.
@@ -182,8 +182,7 @@ impl ServerSettings {
         if let Some(path) = argument {
             return Ok(path.to_owned());
         }
-        let missing = "pass the server's --data-dir, or set its ETCD_DATA_DIR or ETCD_CONFIG_FILE";
-        Ok(self.get("data-dir")?.ok_or(missing)?.into())
+        Ok(self.get("data-dir")?.ok_or(MissingDataDir)?.into())
     }
 
     /// Says which settings were found, and where.

@@ -37,6 +37,21 @@ fn the_commands_take_the_member_from_the_config_file() {
 }
 
 #[test]
+fn a_missing_data_directory_is_a_usage_error() {
+    for line in [
+        "rescue",
+        "util force-new-cluster",
+        "util move-aside",
+        "util reset-root-password",
+        "util revert",
+    ] {
+        let output = run(Command::new(PROGRAM).args(line.split(' ')).env_clear());
+        assert_eq!(output.code, Some(2), "{line}: {}", output.text);
+        assert!(output.text.contains("--data-dir"), "{line}: {}", output.text);
+    }
+}
+
+#[test]
 fn the_server_refuses_a_new_relative_backup_location() {
     let member = new_member();
     let mut command = member.command(&["--backup-to=s3//bucket"]);
