@@ -160,8 +160,9 @@ async fn serve<'a>(
 /// Checks the backup's settings and the root password. A member that has data starts without their
 /// files, or else a deleted file would stop the whole cluster at its next restart.
 fn check_secrets(config: &Config, root_password: Option<&RootPassword>) -> Result<(), ServeError> {
-    let files = layout::files(&config.member.data_dir);
-    let has_member = files.is_ok_and(|files| aside::has_member_files(&files).unwrap_or(false));
+    let files = layout::files(&config.member.data_dir).ok();
+    let files = files.as_deref();
+    let has_member = files.is_some_and(|files| aside::has_member_files(files).unwrap_or(false));
     if let Some(backup) = &config.member.backup {
         match backup.location.check() {
             // Each request to the location reads the key first, so nothing is written without it.
@@ -170,7 +171,7 @@ fn check_secrets(config: &Config, root_password: Option<&RootPassword>) -> Resul
             }
             result => result?,
         }
-        crate::config::check_backup_location(&backup.location)?;
+        crate::config::check_backup_location(&backup.location, files)?;
     }
     // A new member of an existing cluster gets the users from its leader.
     let may_join = config.join.is_some() || config.initial_cluster_state == ClusterState::Existing;

@@ -12,6 +12,7 @@ use quorate_proto::inspect::Moment;
 use quorate_proto::time::{self, rfc3339};
 use quorate_store::{TimelineId, UnixMs};
 
+use super::Record;
 use super::error::{SettingError, invalid};
 use super::settings::Settings;
 
@@ -76,8 +77,12 @@ pub(super) fn read(settings: &mut Settings) -> Result<Option<BackupConfig>, Sett
 }
 
 /// Refuses a `--backup-to` that is probably not what the operator meant, unless it is a directory
-/// that has a backup already. Reads that directory.
-pub(crate) fn check_backup_location(location: &Location) -> Result<(), SettingError> {
+/// that has a backup already. An odd name only causes a warning if the server has started with it
+/// before. `files` is the directory of its [`Record`].
+pub(crate) fn check_backup_location(
+    location: &Location,
+    files: Option<&Path>,
+) -> Result<(), SettingError> {
     let url = &location.url;
     let path = Path::new(url.trim_prefix("file://"));
     if location.is_directory() && has_backup(path) {
@@ -91,13 +96,20 @@ pub(crate) fn check_backup_location(location: &Location) -> Result<(), SettingEr
              working directory, begin it with ./"
         ));
     }
-    match stray_text(url) {
-        Some(text) if !url.ends_with('/') => invalid(format!(
-            "--backup-to={url:?} contains {text}, which would be part of the name. Remove it. If \
-             the name is right, end it with /"
-        )),
-        _ => Ok(()),
+    // A final slash confirms the name, and does not change the location.
+    if url.ends_with('/') {
+        return Ok(());
     }
+    let Some(text) = stray_text(url) else { return Ok(()) };
+    let previous = files.and_then(Record::backup_location);
+    if previous.is_some_and(|previous| previous.normalized_url() == location.normalized_url()) {
+        tracing::warn!("--backup-to contains {text}: end it with /, or new members will not start");
+        return Ok(());
+    }
+    invalid(format!(
+        "--backup-to={url:?} contains {text}, which would be part of the name. Remove it. If the \
+         name is right, end it with /"
+    ))
 }
 
 /// Describes what an editor or a file of variables may have left in a value.
@@ -166,8 +178,12 @@ pub(super) fn read_source(settings: &mut Settings) -> Result<Option<RestoreSourc
 mod tests {
     use super::*;
 
+    fn location(url: &str) -> Location {
+        Location { url: url.to_owned(), key_file: None }
+    }
+
     fn check(url: &str) -> Result<(), SettingError> {
-        check_backup_location(&Location { url: url.to_owned(), key_file: None })
+        check_backup_location(&location(url), None)
     }
 
     #[test]
@@ -203,6 +219,23 @@ mod tests {
         assert!(check(&url).is_err());
         std::fs::create_dir_all(format!("{url}/c000000000000001/full")).unwrap();
         assert_eq!(check(&url), Ok(()));
+    }
+
+    #[test]
+    fn a_server_keeps_the_location_of_its_last_start() {
+        let files = tempfile::tempdir().unwrap();
+        let record = files.path().join(quorate_node::data_dir::SETTINGS_FILE);
+        for (previous, url, is_accepted) in [
+            ("s3://b/$a", "s3://b/$a", true),
+            ("s3://b/a #1", "s3://b/a #1", true),
+            ("/no/$a", "/no/$a", true),
+            ("s3://b/a", "s3://b/a #1", false),
+            ("s3://b/a", "s3://b/a\r", false),
+        ] {
+            std::fs::write(&record, format!("ETCD_BACKUP_TO={previous}\n")).unwrap();
+            let checked = check_backup_location(&location(url), Some(files.path()));
+            assert_eq!(checked.is_ok(), is_accepted, "{url:?}");
+        }
     }
 
     #[test]
