@@ -129,11 +129,12 @@ impl Kind {
                 Ok(duration) => duration.as_nanos().div_ceil(unit_ns).to_string(),
                 Err(_) => Self::Uint.canonical(value)?,
             },
-            Self::Choice(words) => match words.iter().find(|word| word.eq_ignore_ascii_case(value))
-            {
-                Some(word) => (*word).to_owned(),
-                None => return invalid(format!("must be one of: {}", words.join(", "))),
-            },
+            Self::Choice(words) => {
+                let Some(word) = words.iter().find(|word| word.eq_ignore_ascii_case(value)) else {
+                    return invalid(format!("must be one of: {}", words.join(", ")));
+                };
+                (*word).to_owned()
+            }
         })
     }
 }

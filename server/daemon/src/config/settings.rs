@@ -46,6 +46,10 @@ impl Settings {
         if value.is_empty() && matches!(flag.kind, Kind::File | Kind::List | Kind::Urls) {
             return Ok(());
         }
+        if value.is_empty() && flag.default.is_empty() && matches!(flag.kind, Kind::Choice(_)) {
+            self.values.remove(flag.name);
+            return Ok(());
+        }
         let value = flag.kind.canonical(value)?;
         // Generated configurations often spell out etcd's defaults, which deserve no warning.
         if !flag.has_effect && !flag.is_default(&value) {

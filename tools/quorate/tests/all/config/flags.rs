@@ -393,6 +393,12 @@ fn a_choice_ignores_case_and_its_error_lists_the_valid_words() {
 }
 
 #[test]
+fn a_choice_without_a_default_may_be_empty() {
+    assert_eq!(served(&["--restore-leased-keys="], &[]), served(&[], &[]));
+    assert_eq!(served(&["--console=write", "--console="], &[]), served(&[], &[]));
+}
+
+#[test]
 fn every_choice_of_a_command_ignores_case() {
     let mut pending = vec![quorate_ctl::command_line(), quorate_util::etcdutl::command_line()];
     pending.extend(quorate::command_line().get_subcommands().cloned());
