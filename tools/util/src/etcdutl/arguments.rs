@@ -3,8 +3,10 @@
 //! Source: docs/spec/v3-api.md §4.2.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Parser, Subcommand};
+use quorate_proto::{duration, size};
 
 use crate::arguments::{Restore, WriteOut};
 
@@ -19,8 +21,8 @@ pub(crate) struct Etcdutl {
     #[arg(short, long, global = true, value_enum, default_value_t, ignore_case = true)]
     pub(crate) write_out: WriteOut,
     /// Ignored: no command waits for a lock.
-    #[arg(long, global = true)]
-    pub(crate) timeout: Option<String>,
+    #[arg(long, global = true, value_parser = duration::parse)]
+    pub(crate) timeout: Option<Duration>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -52,7 +54,7 @@ pub(crate) enum Snapshot {
         #[arg(long)]
         wal_dir: Option<String>,
         /// Ignored: there is no bbolt database.
-        #[arg(long)]
+        #[arg(long, value_parser = size::parse)]
         initial_memory_map_size: Option<u64>,
     },
 }

@@ -354,6 +354,10 @@ fn every_size_accepts_units() {
     let verify = |rate| parse(&["migrate", "--from=a:1", "--to=b:1", "--verify", rate], &[]);
     assert_eq!(verify("--verify-rate=1Mi").unwrap(), verify("--verify-rate=1048576").unwrap());
     assert!(verify("--verify-rate=3").is_err());
+    let etcdutl = "etcdutl snapshot restore f --initial-memory-map-size=8Gi".split(' ');
+    quorate_util::etcdutl::command_line().try_get_matches_from(etcdutl).unwrap();
+    let ctl = "quoratectl get k --max-request-bytes=8Mi --max-recv-bytes=8MB".split(' ');
+    quorate_ctl::command_line().try_get_matches_from(ctl).unwrap();
 }
 
 #[test]
