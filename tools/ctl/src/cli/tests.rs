@@ -22,6 +22,25 @@ fn version_flag_prints_the_version() {
     assert_eq!(output("--version"), expected);
 }
 
+#[tokio::test]
+async fn an_invalid_choice_lists_the_valid_words() {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = listener.local_addr().unwrap();
+    for (line, choices) in [
+        ("get k --write-out=x", "simple, json, fields, table or protobuf"),
+        ("get k --consistency=x", "l or s"),
+        ("get k --order=x", "ASCEND or DESCEND"),
+        ("get k --sort-by=x", "CREATE, KEY, MODIFY, VALUE or VERSION"),
+        ("member list --consistency=x", "l or s"),
+        ("check perf --load=x", "s, m, l or xl"),
+        ("role grant-permission r x k", "read, write or readwrite"),
+    ] {
+        let cli = parse_line(&format!("--endpoints={endpoint} {line}")).unwrap();
+        let text = cli.run().await.unwrap_err().text;
+        assert!(text.ends_with(&format!(": expected {choices}")), "{line}: {text}");
+    }
+}
+
 #[test]
 fn snapshot_restore_of_etcdctl_is_accepted_but_not_listed() {
     assert!(parse_line("snapshot restore file").is_ok());

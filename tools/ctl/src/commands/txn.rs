@@ -139,7 +139,7 @@ fn compare(bytes: &[u8]) -> Result<Compare, Failure> {
         "!=" => CompareResult::NotEqual,
         ">" => CompareResult::Greater,
         "<" => CompareResult::Less,
-        _ => return Err(malformed(&format!(" (unknown operator {op})"))),
+        _ => return Err(malformed(&format!(" (unknown operator {op}: expected =, !=, < or >)"))),
     };
     let text = String::from_utf8_lossy(&value);
     let integer = |radix| {
@@ -154,7 +154,10 @@ fn compare(bytes: &[u8]) -> Result<Compare, Failure> {
         "m" | "mod" => (Mod, TargetUnion::ModRevision(integer(10)?)),
         "val" | "value" => (Value, TargetUnion::Value(value.into())),
         "lease" => (Lease, TargetUnion::Lease(integer(16)?)),
-        _ => return Err(malformed(&format!(" (unknown target {target})"))),
+        _ => {
+            let choices = "version, create, mod, value or lease";
+            return Err(malformed(&format!(" (unknown target {target}: expected {choices})")));
+        }
     };
     Ok(Compare {
         result: result.into(),
@@ -205,6 +208,17 @@ mod tests {
         }
         drop(sender);
         read(&mut lines, |_| Ok(())).await
+    }
+
+    #[test]
+    fn an_invalid_comparison_lists_the_valid_words() {
+        for (line, choices) in [
+            (r#"mod("k") >= "0""#, "=, !=, < or >"),
+            (r#"size("k") > "0""#, "version, create, mod, value or lease"),
+        ] {
+            let text = compare(line.as_bytes()).unwrap_err().text;
+            assert!(text.contains(choices), "{text}");
+        }
     }
 
     #[tokio::test]
