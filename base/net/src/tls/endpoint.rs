@@ -90,6 +90,11 @@ impl Endpoint {
             (flag("client-key-file"), &transport.client_key_file),
         ];
         let authorities = [(flag("trusted-ca-file"), &transport.trusted_ca_file)];
+        let read_authorities = if transport.crl_file == transport.trusted_ca_file {
+            files::authorities
+        } else {
+            files::only_authorities
+        };
         // etcd's flags are irregular here: --client-crl-file, but --peer-crl-file.
         let crl_flag = match prefix {
             "" => "client-crl-file".to_owned(),
@@ -98,7 +103,7 @@ impl Endpoint {
         let state = State {
             identity: load(identity, files::identity)?,
             other_identity: load(other_identity, files::identity)?,
-            authorities: load(authorities, files::authorities)?,
+            authorities: load(authorities, read_authorities)?,
             revoked: load([(crl_flag, &transport.crl_file)], files::revoked)?,
             connections: Connections::default(),
             server: None,

@@ -254,13 +254,32 @@ pub(super) fn identity(files: &[FlagFile]) -> Result<CertifiedKey, TlsError> {
 
 /// Reads the certificates of authorities; at least one.
 pub(super) fn authorities(files: &[FlagFile]) -> Result<Authorities, TlsError> {
+    let [file] = files else { unreachable!("the authorities are in one file") };
+    parse_authorities(file, &file.pem()?)
+}
+
+/// As [`authorities`], for a server's file that is not also its file of revocation lists. A list in
+/// it would let revoked clients in, so the file is refused, as etcd does.
+pub(super) fn only_authorities(files: &[FlagFile]) -> Result<Authorities, TlsError> {
+    let [file] = files else { unreachable!("the authorities are in one file") };
+    let pem = file.pem()?;
+    let all = parse_authorities(file, &pem)?;
+    if pem.has_revocation_list() {
+        return Err(file.invalid(
+            "a revocation list has no effect in a CA file: move it to the file of \
+             --client-crl-file or --peer-crl-file",
+        ));
+    }
+    Ok(all)
+}
+
+fn parse_authorities(file: &FlagFile, pem: &Pem) -> Result<Authorities, TlsError> {
+    let certificates = pem.certificates().map_err(|error| file.invalid(error))?;
     let mut all = Authorities::new();
-    for file in files {
-        let certificates = file.pem()?.certificates().map_err(|error| file.invalid(error))?;
-        for (certificate, number) in certificates.into_iter().zip(1..) {
-            let invalid = |error| file.invalid(format!("certificate {number} is invalid: {error}"));
-            all.push(Authority::new(certificate).map_err(invalid)?);
-        }
+    for (certificate, number) in certificates.into_iter().zip(1..) {
+        let authority = Authority::new(certificate)
+            .map_err(|error| file.invalid(format!("certificate {number} is invalid: {error}")))?;
+        all.push(authority);
     }
     Ok(all)
 }

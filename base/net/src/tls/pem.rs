@@ -122,6 +122,11 @@ impl Pem {
         self.each(Kind::Certificate).map(|der| Ok(der?.to_vec().into()))
     }
 
+    /// Whether an entry is labeled as a revocation list, valid or not.
+    pub(super) fn has_revocation_list(&self) -> bool {
+        self.entries.iter().any(|entry| entry.kind == Kind::RevocationList)
+    }
+
     /// All revocation lists, in DER; at least one.
     pub(super) fn revocation_lists(&self) -> Result<Vec<&[u8]>, PemError> {
         if matches!(self.foreign, Some(Format::Der)) {

@@ -378,6 +378,23 @@ async fn a_revoked_client_stays_refused_when_its_list_is_joined_or_truncated() {
     }
 }
 
+#[tokio::test]
+async fn a_revocation_list_in_the_ca_file_is_refused_unless_it_takes_effect() {
+    let ours = Authority::new("ours");
+    let list = std::fs::read_to_string(ours.revoke(&[2])).unwrap();
+    let both = ours.path("both.pem");
+    std::fs::write(&both, ours.pem.clone() + &list).unwrap();
+    let transport =
+        Transport { trusted_ca_file: Some(both.clone()), ..ours.sign("m1", &["127.0.0.1"], 1) };
+    for crl_file in [None, Some(ours.revoke(&[]))] {
+        let error = Tls::check(&settings(Transport { crl_file, ..transport.clone() }));
+        let error = error.unwrap_err().to_string();
+        assert!(error.contains("both.pem: a revocation list has no effect"), "{error}");
+    }
+    let server = member(Transport { crl_file: Some(both), ..transport });
+    assert_refused(&server, &member(ours.sign("m2", &["127.0.0.1"], 2)), "Revoked").await;
+}
+
 /// Returns the server's and the client's end of a new connection.
 async fn connect(server: &Arc<Tls>, client: &Arc<Tls>) -> (Stream, Stream) {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
