@@ -241,7 +241,7 @@ impl Endpoint {
         }
         let certificate::Subjects { mut names, addresses } = certificate::subjects(cert);
         names.extend(addresses.iter().map(ToString::to_string));
-        let FlagFile { flag, path } = identity.first_file();
+        let FlagFile { flag, path, .. } = identity.first_file();
         Some(format!(
             "--{flag}: {} is valid for {}, but this member advertises {}: clients and peers \
              will reject the certificate",

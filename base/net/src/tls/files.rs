@@ -9,11 +9,12 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use quorate_secret::Secret;
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::{CertificateDer, TrustAnchor};
 use rustls::sign::CertifiedKey;
@@ -27,12 +28,15 @@ pub(super) struct FlagFile {
     /// The flag, without dashes.
     pub(super) flag: String,
     pub(super) path: PathBuf,
+    /// As with `<(command)`. A server looks at its files again, so it must keep such a content.
+    is_pipe: bool,
 }
 
 impl FlagFile {
     pub(super) fn new(flag: String, path: &Path) -> Self {
-        let path = path.to_owned();
-        Self { flag, path }
+        // The read reports why a file is inaccessible.
+        let is_pipe = fs::metadata(path).is_ok_and(|data| data.file_type().is_fifo());
+        Self { flag, path: path.to_owned(), is_pipe }
     }
 
     /// Describes this file, which has a certificate with its chain.
@@ -65,12 +69,8 @@ impl FlagFile {
     }
 
     fn describe(&self, expires_at_s: i64) -> CertificateFile {
-        let Self { flag, path } = self.clone();
+        let Self { flag, path, .. } = self.clone();
         CertificateFile { flag, path, expires_at_s }
-    }
-
-    pub(super) fn bytes(&self) -> Result<Vec<u8>, TlsError> {
-        fs::read(&self.path).map_err(|error| self.unreadable(&error))
     }
 
     pub(super) fn unreadable(&self, error: &io::Error) -> TlsError {
@@ -85,7 +85,12 @@ impl FlagFile {
     }
 
     fn pem(&self) -> Result<Pem, TlsError> {
-        Ok(Pem::parse(&self.bytes()?))
+        let pem = if self.is_pipe {
+            Secret::read(&self.path).map(|content| Pem::parse(content.bytes()))
+        } else {
+            fs::read(&self.path).map(|bytes| Pem::parse(&bytes))
+        };
+        pem.map_err(|error| self.unreadable(&error))
     }
 
     pub(super) fn invalid(&self, reason: impl ToString) -> TlsError {
@@ -226,16 +231,11 @@ pub(super) fn identity(files: &[FlagFile]) -> Result<CertifiedKey, TlsError> {
     let [cert_file, key_file] = files else {
         unreachable!("a certificate and a key are two files")
     };
-    let mut pem = cert_file.pem()?;
-    let chain = pem.certificates().map_err(|error| cert_file.invalid(error))?;
+    let chain = cert_file.pem()?.certificates().map_err(|error| cert_file.invalid(error))?;
     if let Some(cause) = unsupported::in_leaf(&chain[0]).first() {
         return Err(cert_file.invalid(cause));
     }
-    // A pipe can be read only once.
-    if key_file.path != cert_file.path {
-        pem = key_file.pem()?;
-    }
-    let key = pem.private_key().map_err(|error| key_file.invalid(error))?;
+    let key = key_file.pem()?.private_key().map_err(|error| key_file.invalid(error))?;
     CertifiedKey::from_der(chain, key, &aws_lc_rs::default_provider()).map_err(|error| {
         if let rustls::Error::InvalidCertificate(reason) = &error {
             return cert_file.invalid(format!("the certificate cannot be used: {reason}"));

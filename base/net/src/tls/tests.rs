@@ -395,6 +395,26 @@ async fn a_revocation_list_in_the_ca_file_is_refused_unless_it_takes_effect() {
     assert_refused(&server, &member(ours.sign("m2", &["127.0.0.1"], 2)), "Revoked").await;
 }
 
+/// SECRET-2
+#[tokio::test]
+async fn a_certificate_and_its_key_may_come_from_a_pipe() {
+    use std::io::Write as _;
+    use std::os::fd::AsRawFd as _;
+
+    let ours = Authority::new("ours");
+    let (cert, key) = ours.signed("m1", &["127.0.0.1"], 1);
+    let (reader, mut writer) = io::pipe().unwrap();
+    writer.write_all((cert + &key).as_bytes()).unwrap();
+    drop(writer);
+    let pipe = Some(PathBuf::from(format!("/dev/fd/{}", reader.as_raw_fd())));
+    let client = ours.sign("m2", &["127.0.0.1"], 2);
+    let transport = Transport { cert_file: pipe.clone(), key_file: pipe, ..client.clone() };
+    Tls::check(&settings(transport.clone())).unwrap();
+    let server = member(transport);
+    assert_eq!(handshake(&server, &member(client)).await.0, Ok("m2".to_owned()));
+    assert_eq!(server.reload_errors(), [""; 0]);
+}
+
 /// Returns the server's and the client's end of a new connection.
 async fn connect(server: &Arc<Tls>, client: &Arc<Tls>) -> (Stream, Stream) {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
