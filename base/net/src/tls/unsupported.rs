@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use rustls::pki_types::CertificateDer;
 use rustls::{CertificateError, OtherError};
-use x509_parser::oid_registry::OID_PKCS1_SHA1WITHRSA;
-use x509_parser::prelude::{GeneralName, X509Certificate, X509Version};
+use x509_parser::oid_registry::Oid;
+use x509_parser::prelude::{GeneralName, X509Certificate, X509Name, X509Version};
 
 use super::certificate;
 use super::key::{self, UnsupportedKey};
@@ -29,9 +29,14 @@ const KNOWN_EXTENSIONS: [&str; 7] = [
     "2.5.29.37",
     "1.3.6.1.4.1.11129.2.4.2",
 ];
-const ECDSA_WITH_SHA_1: &str = "1.2.840.10045.4.1";
+/// With RSA, and with ECDSA.
+const SHA_1_SIGNATURES: [&str; 2] = ["1.2.840.113549.1.1.5", "1.2.840.10045.4.1"];
 /// The other side chooses the texts in its certificates, and they end up in the log.
 const MAX_TEXT_CHARS: usize = 100;
+/// The longest encoded OID or name that is formatted. The time to format an OID is quadratic, and
+/// anybody who can connect chooses it.
+const MAX_ENCODED_BYTES: usize = 1_024;
+const TOO_LONG: &str = "(too long to print)";
 
 /// A certificate, and a feature of it that webpki cannot verify.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -160,8 +165,8 @@ pub(super) fn in_chain(
             } else if certificate.is_ca() {
                 features.push(Feature::AuthorityAsLeaf);
             }
-            let signature = &certificate.signature_algorithm.algorithm;
-            if *signature == OID_PKCS1_SHA1WITHRSA || signature.to_id_string() == ECDSA_WITH_SHA_1 {
+            let signature = oid_text(&certificate.signature_algorithm.algorithm);
+            if SHA_1_SIGNATURES.contains(&signature.as_str()) {
                 features.push(Feature::Sha1);
             }
         }
@@ -195,7 +200,7 @@ fn syntax_features(certificate: &X509Certificate<'_>) -> Vec<Feature> {
     }
     let mut features = Vec::new();
     for extension in certificate.extensions().iter().filter(|extension| extension.critical) {
-        let oid = extension.oid.to_id_string();
+        let oid = oid_text(&extension.oid);
         let name = match oid.as_str() {
             oid if KNOWN_EXTENSIONS.contains(&oid) => continue,
             "2.5.29.32" => "certificatePolicies",
@@ -233,8 +238,22 @@ fn describe(certificate: &X509Certificate<'_>, features: Vec<Feature>) -> Vec<Un
     if features.is_empty() {
         return Vec::new();
     }
-    let subject = shorten(&certificate.subject().to_string());
+    let subject = subject_text(certificate.subject());
     features.into_iter().map(|feature| Unsupported { subject: subject.clone(), feature }).collect()
+}
+
+fn oid_text(oid: &Oid<'_>) -> String {
+    if oid.as_bytes().len() > MAX_ENCODED_BYTES {
+        return TOO_LONG.to_owned();
+    }
+    oid.to_id_string()
+}
+
+fn subject_text(name: &X509Name<'_>) -> String {
+    if name.as_raw().len() > MAX_ENCODED_BYTES {
+        return TOO_LONG.to_owned();
+    }
+    shorten(&name.to_string())
 }
 
 fn shorten(text: &str) -> String {

@@ -98,6 +98,19 @@ fn a_short_key_of_the_leaf_is_named() {
 }
 
 #[test]
+fn overlong_oids_are_not_formatted() {
+    let oid = vec![1; 2_000];
+    let mut params = rcgen::CertificateParams::default();
+    params.distinguished_name.push(rcgen::DnType::CustomDnType(oid.clone()), "value");
+    params.custom_extensions.push(rcgen::CustomExtension::from_oid_content(&oid, vec![5, 0]));
+    params.custom_extensions[0].set_criticality(true);
+    let certificate = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
+    let case = Case { chain: vec![certificate.der().clone()], ..Case::read("any-usage") };
+    let error = case.verify(Purpose::Client).unwrap_err().to_string();
+    assert_eq!(error.matches("(too long to print)").count(), 2, "{error}");
+}
+
+#[test]
 fn uri_constraints_are_not_blamed_for_a_certificate_without_uris() {
     Case::read("uri-constraint-unused").verify(Purpose::Client).unwrap();
     let error = Case::read("dns-constraint-violated").verify(Purpose::Client).unwrap_err();
