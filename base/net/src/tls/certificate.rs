@@ -10,7 +10,7 @@ use std::time::Duration;
 use rustls::client::verify_server_name;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use x509_parser::asn1_rs::Tag;
+use x509_parser::asn1_rs::{Class, Tag};
 use x509_parser::error::X509Error;
 use x509_parser::nom;
 use x509_parser::prelude::{
@@ -29,8 +29,13 @@ pub(super) fn common_name(der: &CertificateDer<'_>) -> String {
 
 /// Decodes the string types that Go 1.25 does, in the same way.
 fn attribute_text(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
+    let value = attribute.attr_value();
+    // Go refuses these: they have the tag number of a string, but are another type.
+    if value.class() != Class::Universal || value.header.is_constructed() {
+        return None;
+    }
     let bytes = attribute.as_slice();
-    match attribute.attr_value().tag() {
+    match value.tag() {
         // Latin-1.
         Tag::T61String => Some(bytes.iter().copied().map(char::from).collect()),
         // UCS-2, which may end with a zero.
@@ -259,6 +264,16 @@ mod tests {
             let oid = x509_parser::oid_registry::OID_X509_COMMON_NAME;
             let attribute = AttributeTypeAndValue::new(oid, value);
             assert_eq!(attribute_text(&attribute).as_deref(), expected);
+        }
+    }
+
+    #[test]
+    fn only_a_primitive_universal_string_is_a_name() {
+        // T61String, and the same tag number as constructed and as context-specific.
+        for (tag, expected) in [(0x14, Some("root")), (0x34, None), (0x94, None)] {
+            let der = [&[0x30, 11, 6, 3, 0x55, 4, 3, tag, 4][..], b"root"].concat();
+            let (_, attribute) = AttributeTypeAndValue::from_der(&der).unwrap();
+            assert_eq!(attribute_text(&attribute).as_deref(), expected, "{tag:#x}");
         }
     }
 
