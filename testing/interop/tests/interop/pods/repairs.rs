@@ -95,7 +95,7 @@ fn jobs_fit_on_a_full_node_and_fail_visibly() {
 
     // A Job that cannot start leaves no pod that could set the size later.
     node.run("kubectl cordon node");
-    release.fail_upgrade("--set=replicaCount=1,resizeTimeout=1s,rollout.guard=false");
+    release.fail_upgrade("--set=replicaCount=1,resizeTimeout=1s");
     assert_says(&node.get("job quorate-resize").to_string(), "DeadlineExceeded");
     assert_eq!(node.get("pods --selector=job-name=quorate-resize")["items"], json!([]));
     node.run("kubectl uncordon node");
