@@ -33,6 +33,8 @@ const RULES: &[(&str, &str)] = &[
     (r"\b(true|false), (true|false), \d+, \d+, \d+,", "$1, $2, <term>, <index>, <index>,"),
     (r#"(?i)("(?:raftIndex|raftAppliedIndex|dbSize|dbSizeInUse|hash)" ?: ?)\d+"#, "${1}<number>"),
     (r"(Raft-Index: )\d+", "${1}<number>"),
+    // quoratectl adds the valid words to etcdctl's error for an invalid choice.
+    (r"(?m)^(Error: (?:bad sort|invalid permission|unknown|unsupported) .*): expected .*$", "$1"),
     // etcdctl pads ids with spaces: one in 16 is shorter.
     (r"\b(Member|cluster) +([0-9a-f]{12,15})\b", "$1 $2"),
 ];
