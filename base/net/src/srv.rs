@@ -116,9 +116,8 @@ fn describe(failures: &[(String, QueryError)]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use domain::resolv::stub::conf::ResolvConf;
-
     use super::*;
+    use crate::resolv_conf;
 
     #[test]
     fn srv_names_are_searched_in_the_order_of_go() {
@@ -131,9 +130,7 @@ mod tests {
             ("search a\ndomain b", "_s._tcp.x", "_s._tcp.x. _s._tcp.x.b."),
         ];
         for (text, name, order) in cases {
-            let mut conf = ResolvConf::new();
-            conf.parse(&mut text.as_bytes()).unwrap();
-            conf.finalize();
+            let conf = resolv_conf::parse(text.as_bytes());
             assert_eq!(search_order(&conf.options, name).join(" "), order, "{text}");
         }
     }

@@ -28,9 +28,9 @@ use std::sync::Arc;
 
 use client::Client;
 use discovery::{Keys, Tree};
-use domain::resolv::StubResolver;
 use quorate_member::handshake::OtherProtocol;
 use quorate_member::startup::PeerReport;
+use quorate_net::system_resolver;
 use quorate_net::tls::Tls;
 use quorate_node::Plan;
 use quorate_store::MemberInfo;
@@ -93,8 +93,7 @@ pub async fn evaluate(config: &Config, is_retry: bool, tls: &Arc<Tls>) -> Result
     let (members, token) = match &config.initial_cluster {
         InitialCluster::Static(members) => (members.clone(), &config.initial_cluster_token),
         InitialCluster::Srv { domain, service_suffix } => {
-            let members =
-                srv::members(&StubResolver::new(), config, domain, service_suffix).await?;
+            let members = srv::members(&system_resolver(), config, domain, service_suffix).await?;
             (members, &config.initial_cluster_token)
         }
         // So far, only this member is known.

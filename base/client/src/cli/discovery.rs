@@ -1,6 +1,5 @@
 //! Discovers endpoints in DNS SRV records.
 
-use domain::resolv::StubResolver;
 use quorate_net::srv::{self, SearchError};
 
 use crate::cli::failure::Failure;
@@ -12,7 +11,7 @@ pub(crate) async fn endpoints(
     cluster: &str,
     insecure: bool,
 ) -> Result<Vec<String>, Failure> {
-    let resolver = StubResolver::new();
+    let resolver = quorate_net::system_resolver();
     let separator = if cluster.is_empty() { "" } else { "-" };
     let mut services = vec![("https", "etcd-client-ssl")];
     services.extend(insecure.then_some(("http", "etcd-client")));

@@ -14,8 +14,8 @@ use futures_util::future::BoxFuture;
 use tokio::task::JoinSet;
 
 use super::certificate::Subjects;
-use crate::dns;
 use crate::task::spawn_blocking;
+use crate::{dns, system_resolver};
 
 const HOSTS: &str = "/etc/hosts";
 /// Timeout for a reverse DNS lookup.
@@ -55,7 +55,7 @@ pub(super) async fn check(subjects: &Subjects, from: IpAddr) -> Result<(), Addre
 async fn has_address(names: &[String], address: IpAddr) -> bool {
     let read_files = || {
         let hosts = std::fs::read_to_string(HOSTS).unwrap_or_default();
-        (hosts, StubResolver::new())
+        (hosts, system_resolver())
     };
     let (hosts, resolver) = spawn_blocking(read_files).await.unwrap_or_default();
     if hosts_of(&hosts, address).any(|host| names_host(names, host)) {
