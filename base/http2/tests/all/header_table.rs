@@ -1,4 +1,4 @@
-//! SENDING-3: size updates for the client's header table.
+//! Size updates for the client's header table.
 
 use bytes::Bytes;
 use quorate_http2::frame::{CONTINUATION, HEADERS};
@@ -15,6 +15,7 @@ fn blocks(server: &mut Server) -> Vec<Vec<u8>> {
     headers.map(|frame| frame.payload).collect()
 }
 
+/// SENDING-3
 #[test]
 fn each_smaller_header_table_gets_one_size_update() {
     let mut server = Server::new();

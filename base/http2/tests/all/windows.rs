@@ -197,6 +197,18 @@ fn a_larger_initial_window_opens_only_the_windows_that_it_makes_positive() {
 }
 
 #[test]
+fn a_larger_initial_window_gives_room_to_a_response_that_waits_for_it() {
+    let mut server = manual_server();
+    server.take(&frames("SETTINGS 0 0x0004 0; HEADERS 1+whole get"));
+    begin(&mut server, 1, vec![b'x'; 100]);
+    assert!(!server.http2.has_room(1));
+    assert_eq!(server.http2.next_with_room(), None);
+    server.take(&frames("SETTINGS 0 0x0004 100"));
+    assert_eq!(data(&mut server, 1), (vec![100], false));
+    assert_eq!(server.http2.next_with_room(), Some(1));
+}
+
+#[test]
 fn a_window_that_was_used_or_closed_does_not_limit_the_initial_window() {
     let mut server = manual_server();
     server.take(&frames("HEADERS 1+whole get; WINDOW_UPDATE 1 100"));

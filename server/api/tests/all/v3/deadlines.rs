@@ -1,4 +1,4 @@
-//! DEADLINE-1: `grpc-timeout`, from a client that has no timer of its own.
+//! The header `grpc-timeout`, from a client that has no timer of its own.
 
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
@@ -31,6 +31,7 @@ async fn count(member: &Member, first: u8) -> i64 {
     kv.range(grpc::range_between([first], [first + 1])).await.unwrap().into_inner().count
 }
 
+/// DEADLINE-1
 #[test]
 fn a_waiter_leaves_the_queue_at_its_deadline() {
     block_on(async {

@@ -7,7 +7,7 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 
-use quorate_testkit::{Member, Signal, base64, cluster, run, scratch, wait_for, wait_until};
+use quorate_testkit::{Member, Signal, base64, cluster, grpc, run, scratch, wait_for, wait_until};
 use serde_json::{Value, json};
 
 use super::{basic, member_with_users};
@@ -237,6 +237,27 @@ fn auditlog_3_a_write_is_logged_after_its_client_has_left_and_at_a_stop() {
     let _waiting = begin_write(&leader, "PUT /v2/keys/b?value=secret", "");
     let last = stop(leader, &path).pop().unwrap();
     assert_eq!(summary(&last), "v2 Set anonymous unknown put:/b");
+}
+
+/// DeadlineExceeded means that the outcome is unknown (DEADLINE-1, AUDITLOG-3).
+#[test]
+fn a_write_in_flight_at_its_deadline_is_applied_and_logged() {
+    let dir = scratch();
+    let path = dir.path().join("audit.log");
+    let mut members: [Member; 2] = cluster(&[&flag(&path), "--election-timeout=4000"]);
+    members.sort_by_key(Member::is_leader);
+    let [follower, leader] = members;
+    let runtime = grpc::runtime().unwrap();
+    let body = grpc::encode(&grpc::put("/a", "secret"));
+    let timeout = [("grpc-timeout", &b"500m"[..])];
+    follower.signal(Signal::STOP);
+    let call = grpc::call(leader.client.number, "/etcdserverpb.KV/Put", &body, &timeout);
+    let status = runtime.block_on(call).unwrap();
+    follower.signal(Signal::CONT);
+    assert_eq!(status, (4, "context deadline exceeded".to_owned()));
+    let line = wait_for("the line", || lines(&path).pop());
+    assert_eq!(summary(&line), "grpc Put anonymous ok put:/a");
+    assert_eq!(line["revision"], leader.revision());
 }
 
 /// A txn that puts `count` keys, which begin with `prefix`.
