@@ -106,7 +106,7 @@ const FAULTS: [&str; 9] = [
     "root::full_disk::",
 ];
 
-/// What the tests of [`CLIENTS`] need, and most of [`INTEROP`].
+/// What the tests of [`CLIENTS`] need.
 const NEEDS: [Need; 8] = [
     needs::CHROMIUM,
     needs::CURL,
@@ -126,24 +126,60 @@ const CLIENTS: [&str; 4] = [
     "systems::kubernetes_short",
 ];
 
-/// The tests that need little more software than [`CLIENTS`], but optimised programs or more time.
-const INTEROP: [&str; 16] = [
-    "backup::versioned",
-    "clients::the_node_program",
-    "commands::",
-    "console::",
-    "examples::",
-    "fixtures::",
-    "http2::",
-    "migrate::",
-    "recipes::python",
-    "recipes::shell",
-    "snapshot::",
-    "swap::short",
-    "systems::kubernetes_recovery",
-    "systems::kubernetes_rescue",
-    "systems::trial",
-    "tls::",
+/// What the nightly tests of other software need beside [`NEEDS`].
+const INTEROP_NEEDS: [Need; 8] = [
+    needs::ETCD3GW,
+    needs::ETCD_CLIENT,
+    needs::GO,
+    needs::MINIO,
+    needs::NODE,
+    needs::POSTGRES,
+    needs::PYTEST,
+    needs::SEAWEEDFS,
+];
+
+/// The tests of other software that take long, need much software, or run for every change.
+/// The nightly checks run all others, so that a new test cannot be forgotten. Add no test of the
+/// guide or of an example. Those in `pods` need version 1 of control groups.
+const NOT_NIGHTLY: [&str; 38] = [
+    "backup::restores_equal",
+    "bootstrap::",
+    "distributions::",
+    "etcd_client::",
+    "etcdctl::",
+    "monitoring::",
+    "pods::",
+    "python::a_watch_by",
+    "python::the_integration_tests",
+    "python::the_tests_of",
+    "swap::a_killed_revert",
+    "swap::a_restored_snapshot",
+    "swap::an_import",
+    "swap::quorate_starts",
+    "swap::random_databases",
+    "systems::apscheduler",
+    "systems::clients_get_past",
+    "systems::coredns",
+    "systems::helm_rollouts",
+    "systems::kubernetes_creates_pods",
+    "systems::kubernetes_failover",
+    "systems::kubernetes_flood",
+    "systems::kubernetes_migration",
+    "systems::kubernetes_on_replicas",
+    "systems::kubernetes_redeployment",
+    "systems::kubernetes_restore",
+    "systems::kubernetes_verification",
+    "systems::kubernetes_with_controllers",
+    "systems::milvus",
+    "systems::mooncake",
+    "systems::patroni_keeps",
+    "systems::patroni_v",
+    "systems::pytorch",
+    "systems::seaweedfs",
+    "systems::tooz",
+    "systems::traefik",
+    "systems::vault",
+    "testkit::",
 ];
 
 /// The tests in `release` that start from the last release.
@@ -329,8 +365,12 @@ fn sandbox() -> Result<()> {
 
 fn interop() -> Result<()> {
     setup::install(&NEEDS)?;
-    setup::install(&[needs::MINIO, needs::NODE, needs::PYTEST, needs::SEAWEEDFS])?;
-    run(tiers::command("interop", &build_release()?).args(INTEROP))
+    setup::install(&INTEROP_NEEDS)?;
+    let mut tests = tiers::command("interop", &build_release()?);
+    for name in NOT_NIGHTLY {
+        tests.args(["--skip", name]);
+    }
+    run(&mut tests)
 }
 
 /// Builds the last release, upgrades from it, and runs the commands of its guide.

@@ -13,6 +13,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use quorate_programs::needs::{CURL, ETCD3GW, needs};
 use quorate_programs::output;
+use quorate_programs::workspace::{root, walk};
 use quorate_testkit::certificates::Authority;
 use quorate_testkit::os::use_own_network;
 use quorate_testkit::{
@@ -24,7 +25,6 @@ use crate::languages;
 /// The members' addresses in the programs.
 const HOSTS: [&str; 3] = ["10.0.0.1", "10.0.0.2", "10.0.0.3"];
 const ENDPOINTS: &str = "https://10.0.0.1:2379,https://10.0.0.2:2379,https://10.0.0.3:2379";
-const NODE_PROGRAM: &str = "watch.mjs";
 /// The key that this test writes. The programs watch `/app/`.
 const KEY: &str = "/app/count";
 /// Time for all programs to find another member and to print the changes.
@@ -34,42 +34,16 @@ const LIMIT: Duration = Duration::from_secs(60);
 fn the_programs_of_the_guide_miss_no_change_while_members_are_killed() -> Result<()> {
     let [python, _] = needs([ETCD3GW, CURL]);
     let scratch = scratch();
-    let mut commands = Vec::new();
-    for file in ["watch.go", "watch.rs", "watch.py", "watch-v2.sh", "watch-v3.sh"] {
-        commands.push((file, prepare(file, &python, scratch.path())?));
-    }
-    kill_members(commands, scratch.path())
-}
-
-/// Apart from the others, so that the nightly tests can run it without their compilers.
-#[test]
-fn the_node_program_misses_no_change_while_members_are_killed() -> Result<()> {
-    let scratch = scratch();
-    let command = prepare(NODE_PROGRAM, Path::new(""), scratch.path())?;
-    kill_members(vec![(NODE_PROGRAM, command)], scratch.path())
-}
-
-/// The program changes how Node.js connects, which must not weaken the verification.
-#[test]
-fn the_node_program_refuses_a_certificate_for_another_address() -> Result<()> {
-    let scratch = scratch();
     let dir = scratch.path();
-    let mut command = prepare(NODE_PROGRAM, Path::new(""), dir)?;
-    let _cluster = Cluster::start(dir, &["10.0.0.4", "localhost"])?;
-    // grpc-js reports the cause only in its trace.
-    command.envs([("GRPC_VERBOSITY", "debug"), ("GRPC_TRACE", "subchannel")]);
-    let mut program = Process::spawn(command.current_dir(dir));
-    let log = program.wait_timeout(LIMIT).failure();
-    ensure!(log.contains("ERR_TLS_CERT_ALTNAME_INVALID"), "{log}");
-    Ok(())
-}
-
-/// Runs the programs, which have these names, while members are killed.
-fn kill_members(commands: Vec<(&'static str, Command)>, dir: &Path) -> Result<()> {
+    let mut commands = Vec::new();
+    for path in walk(&root().join("examples/tls"))? {
+        let file = path.file_name().context("a file name")?.to_string_lossy().into_owned();
+        let command = prepare(&file, &python, dir)?;
+        commands.push((file, command));
+    }
     let mut cluster = Cluster::start(dir, &HOSTS)?;
     cluster.create_user()?;
-    let programs = commands.into_iter();
-    let programs = programs.map(|(name, command)| Program::start(name, command, dir));
+    let programs = commands.into_iter().map(|(name, command)| Program::start(name, command, dir));
     let programs = Programs(programs.collect::<Result<_>>()?);
     let mut written = Vec::new();
     for at in 0..HOSTS.len() {
@@ -81,6 +55,21 @@ fn kill_members(commands: Vec<(&'static str, Command)>, dir: &Path) -> Result<()
         cluster.members[at].wait_ready();
     }
     compact_while_paused(&mut cluster, &programs, written)
+}
+
+/// The program changes how Node.js connects, which must not weaken the verification.
+#[test]
+fn the_node_program_refuses_a_certificate_for_another_address() -> Result<()> {
+    let scratch = scratch();
+    let dir = scratch.path();
+    let mut command = prepare("watch.mjs", Path::new(""), dir)?;
+    let _cluster = Cluster::start(dir, &["10.0.0.4", "localhost"])?;
+    // grpc-js reports the cause only in its trace.
+    command.envs([("GRPC_VERBOSITY", "debug"), ("GRPC_TRACE", "subchannel")]);
+    let mut program = Process::spawn(command.current_dir(dir));
+    let log = program.wait_timeout(LIMIT).failure();
+    ensure!(log.contains("ERR_TLS_CERT_ALTNAME_INVALID"), "{log}");
+    Ok(())
 }
 
 /// Compacts changes that the paused programs have not seen. `seen` are the values that they have.
@@ -196,7 +185,7 @@ impl Programs {
 
 /// A running example.
 struct Program {
-    name: &'static str,
+    name: String,
     process: Process,
     /// Also has the programs that a script runs.
     group: ProcessGroup,
@@ -204,7 +193,7 @@ struct Program {
 
 impl Program {
     /// Starts a program, and waits until it has changed the colour and read it.
-    fn start(name: &'static str, mut command: Command, dir: &Path) -> Result<Self> {
+    fn start(name: String, mut command: Command, dir: &Path) -> Result<Self> {
         let group = ProcessGroup::default();
         let process = Process::spawn_in(&group, command.current_dir(dir));
         let program = Self { name, process, group };
