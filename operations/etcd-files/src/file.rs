@@ -68,7 +68,7 @@ pub enum Defect {
     #[error("{0}. Save or copy the snapshot again")]
     Truncated(ReadError),
     /// Its pages or items are invalid.
-    #[error("the file is corrupt, or not a snapshot that this version reads: {0}")]
+    #[error("the file is corrupt, or has data that this version cannot restore: {0}")]
     Contents(#[from] ImportError),
     /// It has no SHA-256, but is valid otherwise.
     #[error(

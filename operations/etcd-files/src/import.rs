@@ -6,7 +6,7 @@ mod keys;
 mod risks;
 
 use bytes::Bytes;
-use quorate_log::{Disk, HardState, Journal};
+use quorate_log::{Config as JournalConfig, Disk, HardState, Journal};
 use quorate_member::{DiskValues, begin_restored};
 use quorate_store::tree::View;
 use quorate_store::{
@@ -20,7 +20,7 @@ use super::database::{Metadata, state_rows, unknown_buckets};
 use super::error::ImportError;
 use super::replay::Replay;
 use super::v2_store::V2Contents;
-use keys::Keys;
+use keys::{Keys, check_size};
 use risks::ALWAYS_RETAINED_REVISIONS;
 pub use risks::ImportRisk;
 
@@ -396,7 +396,8 @@ impl<'a, D: Disk> Import<'a, D> {
 pub(crate) fn check_items(database: &Database) -> Result<(), ImportError> {
     let mut metadata = Metadata::read(database)?;
     unknown_buckets(database)?;
-    let last = metadata.versions(database, &mut |_| Ok(()))?;
+    let max_bytes = JournalConfig::default().longest_entry();
+    let last = metadata.versions(database, &mut |row| check_size(&row, max_bytes))?;
     let mut loader = Loader::default();
     let mut load = |row: &[u8]| Ok(loader.row(Bytes::copy_from_slice(row))?);
     head_rows(&head(&mut metadata, last), &mut load)?;

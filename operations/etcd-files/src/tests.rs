@@ -350,6 +350,17 @@ fn errors_name_the_bucket_and_the_item() {
 }
 
 #[test]
+fn status_and_restore_refuse_a_value_that_exceeds_a_log_entry() {
+    let value = "x".repeat(JournalConfig::default().longest_entry());
+    let case = Case::new();
+    let database = case.file(&[(buckets::KEY, vec![put(2, 0, kv("k", &value, (2, 2, 1)))])]);
+    let restore = case.import(&database, Options::default()).unwrap_err().to_string();
+    assert!(restore.contains("exceeds the limit"), "{restore}");
+    let status = crate::open_restorable(&case.parent.path().join("file")).map(drop).unwrap_err();
+    assert!(status.to_string().ends_with(&restore), "{status}");
+}
+
+#[test]
 fn a_small_file_cannot_fill_the_memory_with_copies_of_a_role() {
     use quorate_store::Auth;
     use quorate_store::auth::{Access, Role, User};

@@ -56,14 +56,8 @@ impl<'a, D: Disk> Keys<'a, D> {
 
     /// Adds the next version of a key. It counts after [`Self::flush`].
     pub(super) fn add(&mut self, row: Row) -> Result<(), ImportError> {
-        let bytes = row.key.len() + row.value.len();
-        let limit = self.journal.config().longest_entry();
-        if bytes + RECORD_BYTES > limit {
-            let bytes = row.value.len() as u64;
-            let limit = limit as u64;
-            return Err(LogError::TooLarge { bytes, limit }.into());
-        }
-        self.buffered_bytes += bytes + ROW_BYTES;
+        check_size(&row, self.journal.config().longest_entry())?;
+        self.buffered_bytes += row.key.len() + row.value.len() + ROW_BYTES;
         self.buffer.push(row);
         if self.buffered_bytes >= BUFFER_BYTES {
             self.flush()?;
@@ -175,6 +169,15 @@ impl<'a, D: Disk> Keys<'a, D> {
         };
         last.filter(is_orphan).map(detach).count()
     }
+}
+
+/// Refuses a version that does not fit into a log entry of `max_bytes`.
+pub(super) fn check_size(row: &Row, max_bytes: usize) -> Result<(), ImportError> {
+    let bytes = row.key.len() + row.value.len() + RECORD_BYTES;
+    if bytes > max_bytes {
+        return Err(LogError::TooLarge { bytes: bytes as u64, limit: max_bytes as u64 }.into());
+    }
+    Ok(())
 }
 
 /// The memory of a version and its change in a store, in bytes.
