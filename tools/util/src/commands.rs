@@ -114,18 +114,24 @@ fn verify(data_dir: &Path) -> Done {
 }
 
 fn status(file: &Path, write_out: WriteOut) -> Done {
-    let database = open_for_status(file)?;
-    let status = etcd_files::status(&database).map_err(|error| named(file, &error))?;
-    print_lines(write_out.format(&status).lines())
+    print_status(file, |database| Ok(write_out.format(&etcd_files::status(database)?)))
 }
 
-/// Opens a file that can be restored, and says if that needs a flag.
-pub(crate) fn open_for_status(file: &Path) -> Result<Database, Box<dyn Error>> {
+/// Prints the text that `describe` returns for a snapshot. Fails if a restore would refuse it.
+pub(crate) fn print_status(
+    file: &Path,
+    describe: impl FnOnce(&Database) -> Result<String, ImportError>,
+) -> Done {
     let database = etcd_files::open_restorable(file)?;
+    let status = describe(&database).map_err(|error| named(file, &error))?;
+    print_lines(status.lines())?;
+    // Only after the status, which is how people find the revision of etcd's member/snap/db.
     if !etcd_files::has_hash(&database)? {
-        note(named(file, &"no SHA-256 checksum to verify, so a restore needs --skip-hash-check"));
+        let error = "the file has no SHA-256 checksum: it is truncated, or a copy of etcd's \
+            member/snap/db. Save the snapshot again, or restore it with --skip-hash-check";
+        return Err(named(file, &error).into());
     }
-    Ok(database)
+    Ok(true)
 }
 
 /// Creates a data directory from a snapshot file.

@@ -11,7 +11,7 @@ use quorate_etcd_files as etcd_files;
 
 use self::arguments::{Command, Etcdutl, Snapshot};
 use crate::arguments::{Restore, WriteOut};
-use crate::commands::{open_for_status, restore_snapshot};
+use crate::commands::{print_status, restore_snapshot};
 use crate::output::{Done, finish, note, print_lines};
 use crate::secret_urls::check_secret_urls;
 use crate::settings::ServerSettings;
@@ -54,9 +54,7 @@ pub fn run() -> ExitCode {
 }
 
 fn status(file: &Path, write_out: WriteOut) -> Done {
-    let status = etcd_files::etcdutl_status(&open_for_status(file)?);
-    let status = status.map_err(|error| format!("{}: {error}", file.display()))?;
-    print_lines(write_out.format(&status).lines())
+    print_status(file, |database| Ok(write_out.format(&etcd_files::etcdutl_status(database)?)))
 }
 
 fn restore(file: &Path, mut target: Restore, skip_hash_check: bool) -> Done {

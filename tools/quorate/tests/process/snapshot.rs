@@ -26,9 +26,15 @@ fn the_commands_on_files_take_global_flags_and_their_own() {
 
     let mut bytes = std::fs::read(&file).unwrap();
     *bytes.last_mut().unwrap() ^= 1;
-    std::fs::write(member.path("changed.db"), bytes).unwrap();
+    std::fs::write(member.path("changed.db"), &bytes).unwrap();
     let status = run(quoratectl().args(["snapshot", "status"]).arg(member.path("changed.db")));
     assert!(status.failure().contains("the file is corrupt"));
+
+    std::fs::write(member.path("no-hash.db"), &bytes[..bytes.len() - 32]).unwrap();
+    let mut status = quoratectl();
+    status.args(["-w=json", "snapshot", "status"]).arg(member.path("no-hash.db"));
+    let text = run(&mut status).failure();
+    assert!(text.contains("\"revision\"") && text.contains("no SHA-256 checksum"), "{text}");
 
     let mut restore = quoratectl();
     restore.current_dir(member.path("")).args(["--name", "n1", "snapshot", "restore"]).arg(&file);
