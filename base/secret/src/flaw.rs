@@ -43,11 +43,14 @@ impl fmt::Display for Flaw {
     }
 }
 
-/// A byte order mark alone proves nothing: one in 32,768 random keys begins with one. But only one
-/// in 330 random pairs of bytes is an ASCII character.
+/// A byte order mark alone proves nothing: one in 32,768 random keys begins with one. These rules
+/// match fewer than one in 10^14.
 fn is_utf16(bytes: &[u8]) -> bool {
     let (units, _) = bytes.as_chunks();
-    if let [[0xff, 0xfe], .., [b'\n', 0]] | [[0xfe, 0xff], .., [0, b'\n']] = units {
+    // A line in any script, as Windows writes it.
+    if let [[0xff, 0xfe], .., [b'\r', 0], [b'\n', 0]] | [[0xfe, 0xff], .., [0, b'\r'], [0, b'\n']] =
+        units
+    {
         return true;
     }
     let ascii_units = units.iter().filter(|unit| is_ascii_unit(**unit)).count();

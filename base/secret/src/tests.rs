@@ -69,6 +69,8 @@ fn a_binary_key_has_no_flaw() {
         assert_eq!(secret.key(), bytes);
         assert_eq!(secret.password(), Err(TextError::Other));
     }
+    // One in 2^32 keys begins and ends like this.
+    assert_eq!(secret([&b"\xff\xfe"[..], random, b"\n\0"].concat()).flaw(), None);
     // These happen to be valid UTF-8.
     assert_eq!(secret([0; 32]).flaw(), None);
     assert_eq!(secret((0..32).collect::<Vec<u8>>()).flaw(), None);
