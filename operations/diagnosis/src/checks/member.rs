@@ -64,9 +64,11 @@ impl Report<'_> {
             self.evictions(),
             self.clock(),
             self.stale_tls_files(),
+            self.flawed_backup_key(),
+            self.flawed_join_secret(),
+            self.flawed_root_password(),
         ];
         let mut findings: Vec<_> = checks.into_iter().flatten().collect();
-        findings.extend(self.flawed_secrets());
         for problem in &self.status.work_problems {
             findings.push(work::explain(&self.name, &self.cluster.name(problem.peer_id), problem));
         }
@@ -160,43 +162,40 @@ impl Report<'_> {
         })
     }
 
-    fn flawed_secrets(&self) -> Vec<Finding> {
-        let secrets = [
-            (
-                "--backup-key-file",
-                &self.status.backup_key_flaw,
-                "do not edit the file: the backup needs its exact bytes, so keep a copy of the file \
-                 itself. Then restart all members with a key from `quorate util secret FILE` and a \
-                 new --backup-to location",
-            ),
-            (
-                "--join-secret-file",
-                &self.status.join_secret_flaw,
-                "rotate the join secret: append one from `quorate util secret FILE` on every member, \
-                 and only then remove the old one",
-            ),
-            (
-                "--root-password-file",
-                &self.status.root_password_flaw,
-                &format!(
-                    "save it as one line of UTF-8 without a byte order mark, and restart the \
-                     member. To give root that password, run `quorate util reset-root-password \
-                     --data-dir={}` on its host, and update root's clients",
-                    quorate_proto::shell::quote(&self.status.data_dir)
-                ),
-            ),
-        ];
-        let mut findings = Vec::new();
-        for (flag, flaw, action) in secrets {
-            if !flaw.is_empty() {
-                let name = &self.name;
-                let problem = format!(
-                    "{flag} of {name} {flaw}, so a copy of its text would be another secret"
-                );
-                findings.push(Check::Configuration.warning(problem, action));
-            }
+    fn flawed_secret(&self, flag: &str, flaw: &str, action: &str) -> Option<Finding> {
+        if flaw.is_empty() {
+            return None;
         }
-        findings
+        let name = &self.name;
+        let problem =
+            format!("{flag} of {name} {flaw}, so a copy of its text would be a different secret");
+        Some(Check::Configuration.warning(problem, action))
+    }
+
+    fn flawed_backup_key(&self) -> Option<Finding> {
+        let action = "do not edit or delete the file, and keep an exact copy: the existing backups \
+            can only be restored with it. Create one new key file with `quorate util secret FILE`, \
+            and restart all members with it and a new, empty --backup-to location";
+        self.flawed_secret("--backup-key-file", &self.status.backup_key_flaw, action)
+    }
+
+    /// The file may lack its last newline, and an editor would keep its byte order mark.
+    fn flawed_join_secret(&self) -> Option<Finding> {
+        let action = "create one new secret with `quorate util secret FILE`, and append it on a \
+            line of its own to every member's file. When all members have logged the change, copy \
+            FILE over their files";
+        self.flawed_secret("--join-secret-file", &self.status.join_secret_flaw, action)
+    }
+
+    fn flawed_root_password(&self) -> Option<Finding> {
+        let action = format!(
+            "keep an exact copy of the file, which root's clients may need. Save it as one line of \
+             UTF-8 without a byte order mark, and restart the member. To give root that password, \
+             run `quorate util reset-root-password --data-dir={}` on its host, and update root's \
+             clients",
+            quorate_proto::shell::quote(&self.status.data_dir)
+        );
+        self.flawed_secret("--root-password-file", &self.status.root_password_flaw, &action)
     }
 
     fn slow_disk(&self) -> Option<Finding> {

@@ -101,6 +101,42 @@ fn an_existing_cluster_keeps_its_secrets_through_a_join_and_a_restore() {
     assert_eq!(members[1].get("key").as_deref(), Some("value"));
 }
 
+/// The advice of `doctor`, for a join secret without a last newline.
+#[test]
+fn replacing_flawed_secrets_clears_the_findings_and_keeps_the_old_backup() {
+    let [mut member] = servers(&["--cluster-size=1"]);
+    member.restart();
+    member.wait_ready();
+    member.kill();
+    let old_location = member.path("old-backup").display().to_string();
+    let old_key = save(&member, "backup-key-file", &with_mark());
+    let old_secret = format!("\u{feff}{SECRET}");
+    fs::write(member.path("secret"), &old_secret).unwrap();
+    let join_flags = member.flags.clone();
+    member.flags.extend([format!("--backup-to={old_location}"), old_key.clone()]);
+    member.restart();
+    member.wait_ready();
+    member.put("key", "value");
+    let from_backup = format!("--from-backup={old_location}");
+    let get = ["get", "key", &from_backup, &old_key];
+    wait_until("a backup", || member.ctl(&get).text.contains("key\nvalue\n"));
+
+    let new_secret = SECRET.to_uppercase();
+    fs::write(member.path("secret"), format!("{old_secret}\n{new_secret}\n")).unwrap();
+    member.process().wait_for_log("join secrets changed");
+    assert!(member.ctl(&["doctor"]).failure().contains("--join-secret-file of"));
+    fs::write(member.path("secret"), &new_secret).unwrap();
+    wait_until("a reload", || !member.ctl(&["doctor"]).text.contains("--join-secret-file of"));
+
+    fs::write(member.path("new-key"), SECRET).unwrap();
+    let new_location = format!("--backup-to={}", member.path("new-backup").display());
+    let new_key = format!("--backup-key-file={}", member.path("new-key").display());
+    member.flags = [join_flags, vec![new_location, new_key]].concat();
+    member.restart();
+    wait_until("no finding", || member.ctl(&["doctor"]).text.contains("no problems found"));
+    assert!(member.ctl(&get).success().contains("key\nvalue\n"));
+}
+
 /// SECRET-1, SECRET-3
 #[test]
 fn an_existing_cluster_takes_a_root_password_as_it_is() {
