@@ -54,7 +54,7 @@ impl Formats {
 #[derive(Default)]
 pub(crate) struct Envelope {
     key: Option<RandomizedNonceKey>,
-    /// That of the key's file, which may explain why an object cannot be decrypted.
+    /// The flaw of the key file, which may explain why an object cannot be decrypted.
     flaw: Option<Flaw>,
 }
 

@@ -47,9 +47,9 @@ pub enum DataDirError {
     NoLog(PathBuf),
     /// The log does not have all writes since the last snapshot of the v2 store.
     #[error(
-        "{}: cannot read etcd's v2 store: its newest .snap file is missing or corrupt, or log files \
-         are missing. Put them back, or use another member's directory. If no client has used the \
-         v2 API, run `quorate util import --without-v2`", .0.display()
+        "{}: cannot read etcd's v2 store: its newest .snap file is missing or corrupt, or log \
+         files are missing. Put them back, or use another member's directory. If no client has \
+         used the v2 API, run `quorate util import --without-v2`", .0.display()
     )]
     NoV2Store(PathBuf),
     /// An etcd has the database open.

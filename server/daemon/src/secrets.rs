@@ -14,9 +14,10 @@ use crate::config::Config;
 /// A secret with which a server must not form a new cluster.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "refusing to form a new cluster: --{flag} {} {flaw}, so a copy of its text would be another \
-     secret. Save it as one line of UTF-8 without a byte order mark, or create a new one with \
-     `quorate util secret FILE`. Keep the old file if a backup or a cluster already uses it",
+    "refusing to form a new cluster: --{flag} {} {flaw}, so a copy of its text would be a \
+     different secret. If a backup or a cluster already uses the file, keep an exact copy. Then \
+     save it as one line of UTF-8 without a byte order mark, or create a new file with \
+     `quorate util secret FILE`",
     path.display()
 )]
 pub struct FlawedSecret {

@@ -31,7 +31,7 @@ pub struct Config {
     /// Flags for `quorate util import` that match these settings, each preceded by a space. Used
     /// only in error messages.
     pub import_flags: String,
-    /// That of `--root-password-file` when the server started. Used only in checks and the status.
+    /// The flaw that `--root-password-file` had when the server started.
     pub root_password_flaw: Option<quorate_secret::Flaw>,
     /// Authentication of users.
     pub logins: LoginConfig,

@@ -40,9 +40,10 @@ fn a_new_cluster_refuses_secrets_with_invisible_bytes() {
     for (flag, content, cause) in [
         ("backup-key-file", with_mark(), "has a byte order mark"),
         ("backup-key-file", utf16(), "is in UTF-16"),
-        ("backup-key-file", two_lines, "has several lines"),
+        ("backup-key-file", two_lines.clone(), "has several lines"),
         ("root-password-file", with_mark(), "has a byte order mark"),
         ("root-password-file", utf16(), "is in UTF-16"),
+        ("root-password-file", two_lines, " line"),
     ] {
         let [joining] = servers(&["--cluster-size=1"]);
         for mut member in [Member::new(&server(), "static"), joining] {
