@@ -96,9 +96,15 @@ impl Secret {
         Ok(lines.filter(|(_, line)| !line.is_empty()))
     }
 
-    /// The flaw of a key or a password. A binary key has none.
+    /// The flaw of a key. A binary key has none.
     pub fn flaw(&self) -> Option<Flaw> {
         Flaw::find(&self.0)
+    }
+
+    /// The flaw of a password. Unlike a key, it keeps the blank lines around it.
+    pub fn flaw_of_password(&self) -> Option<Flaw> {
+        let has_several_lines = self.password().is_ok_and(|text| text.contains(['\r', '\n']));
+        self.flaw().or(has_several_lines.then_some(Flaw::SeveralLines))
     }
 
     /// The flaw of a list. It has several lines during a rotation, and their endings do not matter.

@@ -39,6 +39,15 @@ fn each_kind_of_secret_keeps_its_bytes() {
 }
 
 #[test]
+fn a_blank_line_is_a_flaw_only_in_a_password() {
+    for file in ["\na\n", "a\n \n"] {
+        assert_eq!(secret(file).flaw(), None, "{file:?}");
+        assert_eq!(secret(file).flaw_of_password(), Some(SeveralLines), "{file:?}");
+    }
+    assert_eq!(secret("a\r\n\r\n").flaw_of_password(), None);
+}
+
+#[test]
 fn a_list_may_have_several_lines() {
     assert_eq!(secret("a\r\nb\r\n").flaw_of_list(), None);
     assert_eq!(secret("a\n\u{feff}b\n").flaw_of_list(), Some(ByteOrderMark));

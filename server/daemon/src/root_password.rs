@@ -49,7 +49,9 @@ impl RootPassword {
     /// Reads the file now, because it may be a pipe. An error matters only later (ROOT-3).
     pub(crate) fn read(path: &Path) -> Self {
         match Secret::read(path) {
-            Ok(secret) => Self { text: single_line(path, &secret), flaw: secret.flaw() },
+            Ok(secret) => {
+                Self { text: single_line(path, &secret), flaw: secret.flaw_of_password() }
+            }
             Err(error) => {
                 let error = RootPasswordError::Read(path.into(), error.to_string());
                 Self { text: Err(error), flaw: None }

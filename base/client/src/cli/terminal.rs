@@ -41,7 +41,7 @@ pub fn password_of(secret: &Secret, source: &str) -> Result<String, Failure> {
     let password = secret.password().map_err(|error| {
         Failure::error(format!("cannot read the password from {source}: {error}"))
     })?;
-    if let Some(flaw) = secret.flaw() {
+    if let Some(flaw) = secret.flaw_of_password() {
         note!("warning: the password from {source} {flaw}, and is used with its invisible bytes");
     }
     Ok(password.to_owned())

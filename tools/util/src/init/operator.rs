@@ -71,7 +71,11 @@ impl Operator {
     /// a running cluster may need them (INIT-3). The servers refuse to form a new one.
     pub(super) fn warn_of_flaws(&self, dir: &Path) {
         for (name, secret) in &self.secrets {
-            let flaw = if *name == JOIN_SECRET { secret.flaw_of_list() } else { secret.flaw() };
+            let flaw = match *name {
+                JOIN_SECRET => secret.flaw_of_list(),
+                BACKUP_KEY => secret.flaw(),
+                _ => secret.flaw_of_password(),
+            };
             if let Some(flaw) = flaw {
                 note(format!(
                     "warning: {} {flaw}. Keep it if the cluster exists already. Otherwise, save it \
