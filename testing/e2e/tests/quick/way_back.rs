@@ -55,7 +55,7 @@ fn two_commands_take_a_running_cluster_back_to_a_time_and_to_a_snapshot() {
     cluster.ctl(&format!("undo key --to {first} --yes")).success();
     assert_eq!(cluster.get("key"), "first");
 
-    let highest = cluster.put("key", "another mistake");
+    let highest = cluster.put("key", "another-mistake");
     cluster.follow_plan(2, "quorate restore --data-dir=DIR --from=snapshot.db");
     cluster.wait_complete();
     assert_eq!(cluster.get("key"), "first");
