@@ -18,6 +18,7 @@ use quorate_rescue::RestoreSettings;
 use quorate_store::TimelineId;
 
 use crate::confirmation::Confirmation;
+use crate::variables::VariablesCommand;
 
 /// The help for `--bump-revision` in `quorate restore`.
 const EXACT_BUMP: &str = "Increase the revision by exactly this amount, instead of deriving it \
@@ -122,6 +123,9 @@ pub enum UtilCommand {
         /// The file to create.
         file: PathBuf,
     },
+    /// Read or change a file of variables (used by the scripts of `quorate init`).
+    #[command(subcommand, hide = true)]
+    Variables(VariablesCommand),
     /// Print a shell completion script.
     Completion {
         /// The shell to generate the script for.

@@ -73,6 +73,7 @@ pub fn execute(command: &UtilCommand, command_line: fn() -> clap::Command) -> Do
             certificates::create(directory, subjects)
         }
         UtilCommand::Secret { file } => secret::create(file),
+        UtilCommand::Variables(command) => command.execute(),
         UtilCommand::Completion { shell } => {
             let mut command = command_line();
             let mut script = Vec::new();

@@ -20,6 +20,7 @@ mod restore;
 mod secret;
 mod secret_urls;
 mod settings;
+mod variables;
 
 pub use arguments::{
     Import, Restore, RestoreBackup, SnapshotCommand, Subject, Util, UtilCommand, WriteOut,
@@ -30,3 +31,4 @@ pub use output::{Done, finish, note, print, print_lines};
 pub use rescue::{Rescue, rescue};
 pub use restore::restore;
 pub use secret_urls::check_secret_urls;
+pub use variables::VariablesCommand;

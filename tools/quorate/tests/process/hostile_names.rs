@@ -72,6 +72,8 @@ const WHILE_STOPPED: &[(Shows, &str)] = &[
     (Shows::Name, "quorate test-server --quota-backend-bytes=$NAME"),
     (Shows::Name, "quorate util certificates $NAME.certificates admin"),
     (Shows::Name, "quorate util secret $NAME.secret"),
+    (Shows::Name, "quorate util variables print $NAME.missing"),
+    (Shows::Name, "quorate util variables copy $NAME.missing $NAME.copy"),
     (Shows::Nothing, "quorate util completion bash"),
     (Shows::Nothing, "quorate util snapshot status $NAME.db"),
     (Shows::Name, "quorate util snapshot restore $NAME.db --data-dir=$NAME.2 --name=$NAME"),

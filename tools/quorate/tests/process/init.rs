@@ -282,6 +282,40 @@ pub(crate) mod loopback {
     }
 
     #[test]
+    fn the_scripts_accept_files_that_were_saved_on_windows() {
+        let scratch = scratch();
+        let dir = scratch.path();
+        init(dir, &["--hosts=127.0.0.1", "--backup-to=backup"]).success();
+        let client = Port::reserve();
+        let peer = Port::reserve();
+        use_ports(dir, &client, &peer);
+        for folder in ["operator", "127.0.0.1"] {
+            let password = read(dir, folder, "root-password").replace('\n', "\r\n");
+            fs::write(dir.join("cluster").join(folder).join("root-password"), password).unwrap();
+        }
+        let settings = read(dir, "127.0.0.1", "settings").replace('\n', " \r\n");
+        let settings = format!("\u{feff}{settings}OTHER=a$b`false`");
+        fs::write(dir.join("cluster/127.0.0.1/settings"), settings).unwrap();
+        let _server = start(dir, "127.0.0.1");
+        wait_until("a write", || as_operator(dir, "quoratectl put greeting hello").code == Some(0));
+    }
+
+    #[test]
+    fn the_scripts_read_and_copy_variables_as_systemd_reads_them() {
+        let scratch = scratch();
+        let dir = scratch.path();
+        fs::write(dir.join("source"), "\u{feff}# New\r\nA=\"a b\"\r\nB=$HOME").unwrap();
+        fs::write(dir.join("target"), "A=one\\\ntwo\nC=c").unwrap();
+        let variables = |words| run(&mut shell(dir, &format!("quorate util variables {words}")));
+        assert_eq!(variables("print source").success(), "A='a b'\nB='$HOME'\n");
+        variables("copy source target A").success();
+        assert_eq!(variables("print target").success(), "A='a b'\nC=c\n");
+        variables("copy source target").success();
+        assert_eq!(variables("print target").success(), "A='a b'\nB='$HOME'\nC=c\n");
+        assert!(fs::read_to_string(dir.join("target")).unwrap().contains("\n# New"));
+    }
+
+    #[test]
     fn a_cluster_keeps_its_data_when_all_its_addresses_change() {
         let scratch = scratch();
         let dir = scratch.path();

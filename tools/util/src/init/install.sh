@@ -7,6 +7,8 @@
 set -eu
 umask 077
 cd "$(dirname "$0")"
+# systemd also finds quorate there, and sudo may not.
+PATH=$PATH:/usr/local/bin
 
 # The folder's settings at the last run. Edits of /etc/default/quorate since then are kept.
 last_settings=/etc/quorate/.settings
@@ -16,9 +18,15 @@ fail() {
     exit 1
 }
 
-# Prints the last value of a variable in a file of settings.
+# Prints the variables of a file as systemd reads them: one quoted assignment on each line.
+read_settings() {
+    quorate util variables print "$1" ||
+        fail "cannot read $1. If quorate lacks this command, upgrade its package first"
+}
+
+# Prints the value of a variable in the output of read_settings.
 setting() {
-    sed -n "s/^$1=//p" "$2" | tail -n 1
+    eval "printf %s $(printf '%s\n' "$2" | sed -n "s/^$1=//p")''"
 }
 
 # Prints the mount point of a path, which need not exist.
@@ -29,12 +37,12 @@ mount_point() {
 }
 
 variables() {
-    sed -n 's/^\([A-Za-z0-9_]*\)=.*/\1/p' settings | sort -u
+    printf '%s\n' "$settings" | cut -d = -f 1
 }
 
-# Succeeds if this folder and a file of settings have different values for a variable.
+# Succeeds if this folder and the given settings have different values for a variable.
 differs() {
-    [ "$(setting "$1" settings)" != "$(setting "$1" "$2")" ]
+    [ "$(setting "$1" "$settings")" != "$(setting "$1" "$2")" ]
 }
 
 # Succeeds if the machine has another version of a file of this folder.
@@ -49,8 +57,9 @@ report_differences() {
             echo "warning: /etc/quorate/$file differs from this folder's. To replace it, keep a" \
                 "copy, run 'install -o quorate -m 400 $PWD/$file /etc/quorate', and restart quorate"
     done
+    installed=$(read_settings /etc/default/quorate)
     for variable in $(variables); do
-        ! differs "$variable" /etc/default/quorate ||
+        ! differs "$variable" "$installed" ||
             echo "warning: $variable in /etc/default/quorate differs from this folder's settings." \
                 'To change it, edit that file, and restart quorate'
     done
@@ -71,7 +80,7 @@ refuse_other_cluster() {
 # Succeeds if this folder's cluster still has a machine at the installed address, and this machine
 # does not have the folder's address.
 is_other_member() {
-    setting ETCD_JOIN settings | tr , '\n' | sed 's/:[0-9]*$//' | tr -d '[]' |
+    setting ETCD_JOIN "$settings" | tr , '\n' | sed 's/:[0-9]*$//' | tr -d '[]' |
         grep -qxF "$installed_name" && ! hostname -I | tr ' ' '\n' | grep -qxF "$name"
 }
 
@@ -84,7 +93,7 @@ prepare_backup_directory() {
     /?*) ;;
     *) return ;;
     esac
-    size=$(setting ETCD_CLUSTER_SIZE settings)
+    size=$(setting ETCD_CLUSTER_SIZE "$settings")
     # Another machine may have created it already.
     if [ ! -d "$backup" ] && { [ "$size" = 1 ] || [ "$(mount_point "$backup")" != / ]; }; then
         install -d -o quorate -m 700 "$backup"
@@ -122,9 +131,10 @@ commit_settings() {
 
 update_member() {
     [ -e "$last_settings" ] || cp /etc/default/quorate "$last_settings"
+    last=$(read_settings "$last_settings")
     changed=
     for variable in $(variables); do
-        if differs "$variable" "$last_settings" && differs "$variable" /etc/default/quorate; then
+        if differs "$variable" "$last" && differs "$variable" "$installed"; then
             changed="$changed $variable"
         fi
     done
@@ -147,12 +157,8 @@ update_member() {
     install_file member.key
     install_file member.crt
     cp /etc/default/quorate /etc/default/quorate.new
-    # The last line may lack its end.
-    [ -z "$(tail -c 1 /etc/default/quorate)" ] || echo >> /etc/default/quorate.new
-    for variable in $changed; do
-        sed -i "/^$variable=/d" /etc/default/quorate.new
-        grep "^$variable=" settings | tail -n 1 >> /etc/default/quorate.new
-    done
+    # shellcheck disable=SC2086
+    quorate util variables copy settings /etc/default/quorate.new $changed
     commit_settings
     echo "$name: changed$changed. The old files are in $old. Run: systemctl restart quorate"
 }
@@ -170,7 +176,8 @@ install_member() {
     # Clients on this machine need it.
     chmod 644 /etc/quorate/ca.crt
     # The settings override the lines above them.
-    { cat /etc/default/quorate; echo; cat settings; } > /etc/default/quorate.new
+    cat /etc/default/quorate > /etc/default/quorate.new
+    quorate util variables copy settings /etc/default/quorate.new
     commit_settings
     [ ! -e /var/lib/quorate/identity ] ||
         echo 'note: /var/lib/quorate has data, which the server will use. If you know that it is' \
@@ -180,14 +187,16 @@ install_member() {
 
 [ "$(id -u)" = 0 ] || fail 'run this as root'
 id quorate > /dev/null 2>&1 || fail 'there is no user quorate: install the package first'
-name=$(setting ETCD_NAME settings)
-backup=$(setting ETCD_BACKUP_TO settings)
+settings=$(read_settings settings)
+name=$(setting ETCD_NAME "$settings")
+backup=$(setting ETCD_BACKUP_TO "$settings")
 mkdir -p /etc/default
 touch /etc/default/quorate
-installed_name=$(setting ETCD_NAME /etc/default/quorate)
+installed=$(read_settings /etc/default/quorate)
+installed_name=$(setting ETCD_NAME "$installed")
 
 ! has_other ca.crt || refuse_other_cluster ca.crt
-if [ ! -e /etc/quorate/ca.crt ] || [ -z "$(setting ETCD_JOIN /etc/default/quorate)" ]; then
+if [ ! -e /etc/quorate/ca.crt ] || [ -z "$(setting ETCD_JOIN "$installed")" ]; then
     install_member
     exit
 fi

@@ -36,8 +36,6 @@ pub(super) fn find_any(dir: &Path) -> Option<PathBuf> {
 }
 
 fn settings(host: &Host, shared_settings: &str) -> String {
-    // The scripts would read a carriage return as part of a value.
-    let shared_settings = shared_settings.replace("\r\n", "\n");
     let listen_client_url = host.listen_url(CLIENT_PORT);
     let client_url = host.url(CLIENT_PORT);
     let listen_peer_url = host.listen_url(PEER_PORT);

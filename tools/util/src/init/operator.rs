@@ -164,7 +164,7 @@ fn client_variables(path: &Path, hosts: &[Host]) -> String {
 quorate_operator={path}
 export ETCDCTL_ENDPOINTS='{endpoints}'
 export ETCDCTL_CACERT=\"$quorate_operator/ca.crt\"
-export ETCDCTL_USER=\"root:$(cat \"$quorate_operator/root-password\")\"
+export ETCDCTL_USER=\"root:$(head -n 1 \"$quorate_operator/root-password\" | tr -d '\\r')\"
 "
     )
 }

@@ -4,7 +4,7 @@
 set -eu
 folder=$(cd "$(dirname "$0")" && pwd)
 export ETCD_DATA_DIR="${ETCD_DATA_DIR:-$folder.data}"
+assignments=$(quorate util variables print "$folder/settings")
 set -a
-# shellcheck disable=SC2016
-eval "$(sed 's,=/etc/quorate/,="$folder"/,' "$folder/settings")"
+eval "$(printf '%s\n' "$assignments" | sed "s,^\([^=]*=\)\('*\)/etc/quorate/,\1\"\$folder\"/\2,")"
 exec quorate "$@"
