@@ -13,6 +13,8 @@ pub(super) const BEGIN: &str = "-----BEGIN ";
 const END: &str = "-----END ";
 const DASHES: &str = "-----";
 const LINE_ENDS: [char; 2] = ['\n', '\r'];
+/// The length of a full line in RFC 7468.
+const BASE64_LINE_BYTES: usize = 64;
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &STANDARD,
     GeneralPurposeConfig::new()
@@ -79,6 +81,8 @@ pub(super) enum Defect {
     NoEnd,
     #[error("the entry that ends here has no valid BEGIN line: get a new copy of the file")]
     NoBegin,
+    #[error("base64 data has no valid BEGIN and END lines: get a new copy of the file")]
+    NoMarkers,
     #[error("other text precedes the BEGIN marker: put the marker on a line of its own")]
     AfterText,
     #[error("the entry is not valid base64: get a new copy of the file")]
@@ -111,7 +115,7 @@ impl Entry {
     pub(super) fn read(&self, kind: Kind) -> Option<Result<&[u8], Defect>> {
         let result = match &self.content {
             // Entries of any kind may be missing behind a cut.
-            Err(defect @ (Defect::NoEnd | Defect::NoBegin)) => Err(*defect),
+            Err(defect @ (Defect::NoEnd | Defect::NoBegin | Defect::NoMarkers)) => Err(*defect),
             _ if self.kind == Kind::Pkcs7 => Err(Defect::Pkcs7),
             Ok(der) if self.kind == Kind::Other && kind.length(der).is_some() => Err(Defect::Label),
             _ if self.kind != kind => return None,
@@ -151,10 +155,14 @@ impl<'a> Marker<'a> {
 pub(super) fn scan(text: &str) -> Vec<Entry> {
     // This keeps all offsets.
     let uppercase = text.to_ascii_uppercase();
-    let mut markers = find_markers(text, &uppercase).into_iter().peekable();
+    let (markers, tail) = find_markers(text, &uppercase);
+    let mut markers = markers.into_iter().peekable();
     let mut entries = Vec::new();
     while let Some(marker) = markers.next() {
         let kind = Kind::of(marker.label);
+        if marker.is_begin {
+            entries.extend(unmarked_entry(marker.gap, marker.line));
+        }
         let content = if !marker.is_begin {
             stray_end(&marker)
         } else if let Some(end) = markers.next_if(|next| next.closes(&marker)) {
@@ -167,6 +175,7 @@ pub(super) fn scan(text: &str) -> Vec<Entry> {
         };
         entries.extend(content.map(|content| Entry { kind, line: marker.line, content }));
     }
+    entries.extend(unmarked_entry(tail, text.matches('\n').count() + 1));
     let last_line = uppercase.rsplit(LINE_ENDS).next().unwrap_or_default();
     if last_line.len() > DASHES.len() && BEGIN.starts_with(last_line) {
         let line = text.lines().count();
@@ -180,7 +189,22 @@ pub(super) fn looks_like_der(bytes: &[u8]) -> bool {
     matches!(bytes, [0x30, 0x81..=0x84, ..] | [0x30, _, 0x02 | 0x30, _, _, ..])
 }
 
-fn find_markers<'a>(text: &'a str, uppercase: &'a str) -> Vec<Marker<'a>> {
+/// Finds the data of an entry whose markers are both damaged, for example by typographic dashes.
+/// `gap` is text between entries, which ends on `last_line`.
+fn unmarked_entry(gap: &str, last_line: usize) -> Option<Entry> {
+    let lines_before_end = gap.rsplit('\n').position(is_first_line_of_data)?;
+    let line = last_line - lines_before_end;
+    Some(Entry { kind: Kind::Other, line, content: Err(Defect::NoMarkers) })
+}
+
+/// Whether a line is the base64 with which a certificate or a revocation list begins.
+fn is_first_line_of_data(line: &str) -> bool {
+    let line = line.trim_matches(is_blank);
+    line.len() >= BASE64_LINE_BYTES && BASE64.decode(line).is_ok_and(|der| looks_like_der(&der))
+}
+
+/// Returns the markers, and the text after the last one.
+fn find_markers<'a>(text: &'a str, uppercase: &'a str) -> (Vec<Marker<'a>>, &'a str) {
     let mut markers = Vec::new();
     let mut line = 1;
     let mut previous_end = 0;
@@ -203,7 +227,7 @@ fn find_markers<'a>(text: &'a str, uppercase: &'a str) -> Vec<Marker<'a>> {
         position = start + keyword.len() + length;
         previous_end = position;
     }
-    markers
+    (markers, &text[previous_end..])
 }
 
 /// Returns `None` for an END marker that is a comment, or only repeats the previous one.

@@ -158,6 +158,10 @@ fn an_unreadable_entry_fails_the_whole_bundle() {
         ] {
             assert_error(read, first.text.clone() + &entry, &format!("line {line}: {cause}"));
         }
+        let unmarked = second.text.replace("-----", "—–");
+        let cause = "base64 data has no valid BEGIN and END lines";
+        assert_error(read, first.text.clone() + &unmarked, &format!("line {}: {cause}", line + 1));
+        assert_error(read, unmarked + &first.text, &format!("line 2: {cause}"));
         assert_error(read, [first.text.as_bytes(), &second.der].concat(), "mixes PEM and DER");
         assert_error(read, [&second.der, first.text.as_bytes()].concat(), "mixes PEM and DER");
     }
