@@ -132,4 +132,5 @@ pub use quorate_proto::recipes::{
 pub use quorate_proto::{Reason, etcdserverpb, mvccpb};
 pub use session::Session;
 pub use settings::{Notice, NoticeHandler, Settings};
+pub use transport::check_endpoint;
 pub use watcher::Watcher;

@@ -57,9 +57,7 @@ impl Transport {
     /// Checks the settings, and reads the certificate files.
     pub(crate) fn new(mut settings: Settings) -> Result<Self, Error> {
         for endpoint in &mut settings.endpoints {
-            // etcdctl parses endpoints as CSV, so scripts may quote them.
-            let surrounding = |c: char| c.is_whitespace() || c == '"';
-            *endpoint = endpoint.trim_matches(surrounding).to_owned();
+            *endpoint = trim(endpoint).to_owned();
         }
         settings.endpoints.retain(|endpoint| !endpoint.is_empty());
         if settings.endpoints.is_empty() {
@@ -233,6 +231,22 @@ impl Transport {
         let name = self.settings.server_name.as_deref();
         name.unwrap_or_else(|| url.server_name())
     }
+}
+
+/// Checks the syntax of an endpoint. A client accepts an invalid one, and never reaches it.
+///
+/// # Errors
+/// Why it is not an address.
+pub fn check_endpoint(endpoint: &str) -> Result<(), UrlError> {
+    match trim(endpoint) {
+        "" => Ok(()),
+        endpoint => parse(endpoint, false).map(drop),
+    }
+}
+
+/// etcdctl parses endpoints as CSV, so scripts may quote them.
+fn trim(endpoint: &str) -> &str {
+    endpoint.trim_matches(|c: char| c.is_whitespace() || c == '"')
 }
 
 /// Parses an endpoint as etcdctl does: `a:2379`, `:2379` for this machine, an IPv4 address in

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_client::Settings;
 use quorate_client::cli::terminal::password_of;
+use quorate_client::{Settings, check_endpoint};
 use quorate_secret::Secret;
 
 use super::errors::note_notice;
@@ -51,9 +51,15 @@ fn read_password(file: &Path) -> Result<String, String> {
 }
 
 impl Migrate {
-    /// How to connect to etcd, and to the new cluster. Fails if a password file is unreadable or
-    /// empty.
+    /// How to connect to etcd, and to the new cluster. Fails if a URL is invalid, or a password
+    /// file is unreadable or empty.
     pub(super) fn connections(&self) -> Result<[Settings; 2], String> {
+        // Failed connections are retried forever.
+        for (flag, urls) in [("--from", self.source_urls()), ("--to", self.target_urls())] {
+            for url in urls.split(',') {
+                check_endpoint(url).map_err(|error| format!("invalid {flag}: {error}"))?;
+            }
+        }
         let from =
             Login::from_flags(self.from_user.as_deref(), self.from_password_file.as_deref())?;
         let to = self.target_login(&from)?;

@@ -1,4 +1,4 @@
-//! How `quorate migrate` gets passwords without having them in the process list.
+//! How `quorate migrate` gets its URLs, and passwords without having them in the process list.
 
 use std::fs;
 
@@ -60,4 +60,10 @@ fn both_clusters_can_have_their_own_password() {
         assert!(migration.is_running(), "{}", migration.log());
         target.ctl(&["--user=root:new", "get", "key"]).text.contains("copied")
     });
+}
+
+#[test]
+fn a_malformed_url_is_refused_instead_of_retried() {
+    let error = run(quorate().args(["migrate", "--from=http://127.0.0.1:1,db"])).failure();
+    assert!(error.contains("invalid --from: URL address does not have the form"), "{error}");
 }
