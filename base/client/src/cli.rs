@@ -14,6 +14,7 @@ pub mod setting;
 pub mod suggestions;
 pub mod terminal;
 pub mod time;
+pub mod usage;
 pub mod yaml;
 
 use tokio::runtime::{Builder, Runtime};

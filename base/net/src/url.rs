@@ -126,7 +126,12 @@ impl Url {
     /// [`UrlError`].
     pub fn parse_list(text: &str) -> Result<Vec<Self>, UrlError> {
         let items = text.split(',').map(str::trim);
-        sorted(items.filter(|item| !item.is_empty()))
+        let urls = sorted(items.filter(|item| !item.is_empty()));
+        // A comma in a password splits it, and only the whole text can be redacted.
+        if urls.is_err() && text.contains('@') {
+            return Err(UrlError::Address(text.to_owned()));
+        }
+        urls
     }
 
     /// The host name for which the server's certificate must be valid. For a unix socket it is the
@@ -290,6 +295,8 @@ mod tests {
         ] {
             assert_eq!(Url::parse(text).unwrap_err().to_string(), error);
         }
+        let error = Url::parse_list("http://a:1,http://u:first,second@b:1").unwrap_err();
+        assert!(error.to_string().ends_with(": http://a:1,http://***@b:1"), "{error}");
     }
 
     #[test]

@@ -25,7 +25,7 @@ use std::io::Write as _;
 use std::process::ExitCode;
 
 use quorate_client::cli::failure::Failure;
-use quorate_client::cli::{note, runtime};
+use quorate_client::cli::{note, runtime, usage};
 
 pub use cli::command as command_line;
 
@@ -34,8 +34,9 @@ pub fn main() -> ExitCode {
     let done = match cli::parse(std::env::args_os().collect()) {
         Ok(cli) => run(cli),
         Err(error) if error.use_stderr() && !cli::is_help(&error) => {
-            error.to_string().lines().for_each(|line| note!("{line}"));
-            return ExitCode::from(if cli::is_extra_argument(&error) { 128 } else { 1 });
+            let code = if cli::is_extra_argument(&error) { 128 } else { 1 };
+            usage::describe(error).lines().for_each(|line| note!("{line}"));
+            return ExitCode::from(code);
         }
         Err(help) => write!(std::io::stdout(), "{}", help.render()).map_err(Failure::from),
     };

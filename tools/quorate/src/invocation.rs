@@ -5,6 +5,7 @@ use std::io;
 use std::path::Path;
 
 use quorate_client::cli::suggestions::{with_restore_tip, without_hidden};
+use quorate_client::cli::usage;
 use quorate_daemon::config::{self, Config, ParsedFlags, Query, UsageError};
 use quorate_migrate::Migrate;
 use quorate_util::{Init, Rescue, RestoreBackup, Util, UtilCommand};
@@ -159,7 +160,7 @@ fn parse_command<C: clap::Parser>(
         }
         Err(error) => {
             let error = with_restore_tip(without_hidden(error, &C::command()));
-            Err(UsageError::command(error.to_string()))
+            Err(UsageError::command(usage::describe(error)))
         }
     }
 }

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, Parser as _};
+use quorate_client::cli::usage;
 use quorate_daemon::config::version;
 use quorate_etcd_files as etcd_files;
 
@@ -27,7 +28,15 @@ pub fn command_line() -> clap::Command {
 
 /// Executes the command line of this process.
 pub fn run() -> ExitCode {
-    if let Err(error) = check_secret_urls(&command_line().get_matches()) {
+    let matches = match command_line().try_get_matches() {
+        Ok(matches) => matches,
+        Err(error) if error.use_stderr() => {
+            usage::describe(error).lines().for_each(|line| quorate_client::note!("{line}"));
+            return ExitCode::from(2);
+        }
+        Err(help) => help.exit(),
+    };
+    if let Err(error) = check_secret_urls(&matches) {
         return finish(Err(error.into()));
     }
     let arguments = Etcdutl::parse();

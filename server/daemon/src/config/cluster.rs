@@ -84,6 +84,15 @@ pub enum ClusterState {
 /// # Errors
 /// For the first invalid pair.
 pub fn parse_peer_urls(text: &str) -> Result<PeerUrls, SettingError> {
+    let members = parse_pairs(text);
+    // A comma in a password splits it, so an error about one pair could show a part of it.
+    if members.is_err() && text.contains('@') && has_secret_url(text) {
+        return invalid("a peer URL has a login: remove it");
+    }
+    members
+}
+
+fn parse_pairs(text: &str) -> Result<PeerUrls, SettingError> {
     let mut members = PeerUrls::new();
     for pair in list::<Vec<_>>(text) {
         // If the name is missing, the first `=` may be that of a query, which must not be shown.

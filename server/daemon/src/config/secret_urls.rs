@@ -40,8 +40,7 @@ const NAMES: [&str; 9] = [
 pub fn check_secret_url(name: &str, value: &str) -> Result<(), SettingError> {
     if has_secret_url(value) && !REDACTED.contains(&name) && !NAMES.contains(&name) {
         return invalid(format!(
-            "{name} needs a value without credentials, but has a URL with a login or a \
-             query: {value}"
+            "{value} is a URL with a login or a query: give `{name}` a value without credentials"
         ));
     }
     Ok(())

@@ -77,6 +77,21 @@ fn every_argument_of_a_command_refuses_or_hides_a_secret_url() {
 }
 
 #[test]
+fn usage_errors_hide_a_secret_url() {
+    for name in ["quoratectl", "etcdutl"] {
+        for url in URLS {
+            let text = run(program(name).args(["status", url])).failure();
+            assert!(!text.contains(SECRET), "{text}");
+            let text = run(program(name).arg(url)).failure();
+            assert!(text.contains("***") && !text.contains(SECRET), "{text}");
+        }
+    }
+    for flag in ["--advertise-client-urls=", "--initial-cluster=m1="] {
+        check("", &[format!("{flag}http://ann:{SECRET},rest@a.invalid:1")], &[]);
+    }
+}
+
+#[test]
 fn commands_hide_a_secret_url_in_the_settings_of_the_server() {
     let member = new_member();
     std::fs::create_dir(member.data_dir()).unwrap();
