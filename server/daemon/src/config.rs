@@ -14,6 +14,7 @@
 //! CONFIG-2: with a config file, flags and variables are ignored with a warning.
 
 mod backup;
+mod backup_location;
 mod cluster;
 mod demo;
 mod environment_file;
@@ -41,8 +42,8 @@ use std::path::{Path, PathBuf};
 
 use settings::Settings;
 
-pub(crate) use backup::check_backup_location;
 pub use backup::{RestoreSource, parse_recovery_target};
+pub(crate) use backup_location::check_backup_location;
 pub use cluster::{
     ClusterState, InitialCluster, Join, KeyRegistry, PeerUrls, parse_peer_urls, peer_urls_text,
 };

@@ -13,7 +13,7 @@ use quorate_net::tls::{Authority, Holder, write_new};
 
 use crate::arguments::Subject;
 use crate::output::{Done, Result, named, note, print};
-use crate::settings::read_in_folders;
+use crate::variables::read_in_folders;
 
 /// The common name of all members.
 const MEMBER: &str = "quorate-member";

@@ -26,6 +26,7 @@ use quorate_rescue::{Options, WriteError};
 use crate::arguments::Restore;
 use crate::output::{MissingDataDir, Result, named, note};
 use crate::owner::Owner;
+use crate::variables::warn_of_ignored_lines;
 
 /// Any of these in the environment shows that the operator has loaded the server's settings.
 const MAIN_VARIABLES: [&str; 5] =
@@ -261,31 +262,6 @@ impl ServerSettings {
                 values.remove("backup-key-file").map(|path| KeyFile::new(path.into()));
         }
         Ok(())
-    }
-}
-
-/// Reads a file of variables that `quorate init` or `quorate util certificates` has written.
-pub(crate) fn read_variables(path: &Path) -> Result<EnvironmentFile> {
-    Ok(EnvironmentFile::read(path).map_err(|error| named(path, &error))?)
-}
-
-/// Reads the file `name` in each subfolder of `dir` that has one, and returns it with that folder.
-pub(crate) fn read_in_folders(dir: &Path, name: &str) -> Result<Vec<(PathBuf, EnvironmentFile)>> {
-    let mut files = Vec::new();
-    for entry in fs::read_dir(dir).map_err(|error| named(dir, &error))? {
-        let folder = entry.map_err(|error| named(dir, &error))?.path();
-        let path = folder.join(name);
-        if path.symlink_metadata().is_ok() {
-            files.push((folder, read_variables(&path)?));
-        }
-    }
-    Ok(files)
-}
-
-pub(crate) fn warn_of_ignored_lines(path: &Path, file: &EnvironmentFile) {
-    for line in file.ignored_lines() {
-        let path = path.display();
-        note(format!("warning: line {line} of {path} is not NAME=VALUE, so systemd ignores it"));
     }
 }
 

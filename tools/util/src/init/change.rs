@@ -15,7 +15,7 @@ use super::operator::{BACKUP_KEY, ENV, Operator, SETTINGS};
 use super::{backup, folder};
 use crate::output::{Result, named, print};
 use crate::secret;
-use crate::settings::{read_in_folders, read_variables};
+use crate::variables::{read_in_folders, read_variables};
 
 const JOIN: &str = "ETCD_JOIN";
 const BACKUP_TO: &str = "ETCD_BACKUP_TO";

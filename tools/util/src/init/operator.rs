@@ -13,7 +13,7 @@ use super::host::{self, CLIENT_PORT, Host, OPERATOR, PEER_PORT};
 use crate::certificates::read_authority;
 use crate::output::{Result, named, note};
 use crate::secret;
-use crate::settings::{read_variables, warn_of_ignored_lines};
+use crate::variables::{read_variables, warn_of_ignored_lines};
 
 /// The file of settings, in the operator's folder and in each machine's.
 pub(super) const SETTINGS: &str = "settings";
