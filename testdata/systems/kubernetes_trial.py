@@ -127,7 +127,9 @@ def restart(api, *extra_flags):
 def guide(etcd, quorate):
     """As in docs/guide/try.md."""
     page = Page(quorate)
-    api = ApiServer(Database(etcd, tls=True, size=1, first_port=2379), event_ttl="20s", lease_reuse_duration_seconds=1)
+    # As with kubeadm. The default of the etcd package differs.
+    database = Database(etcd, tls=True, size=1, first_port=2379, enable_v2="false")
+    api = ApiServer(database, event_ttl="20s", lease_reuse_duration_seconds=1)
     path, old_servers = api.namespace("kinds"), api.process.command[1]
     Process("copy", *page.next_command())
     verifier = Process("verify", *page.next_command())

@@ -217,7 +217,7 @@ fn short_failed_starts_leave_the_directory_to_etcd() {
 /// etcd does not count v2 keys toward its quota, but Quorate does (SWAP-4).
 #[test]
 fn short_v2_keys_that_exceed_the_quota_leave_the_directory_to_etcd() {
-    let mut host = Host::new();
+    let mut host = Host::with_v2();
     let quota = "--quota-backend-bytes=1000000";
     assert!(host.serves(host.etcd.clone(), &[quota]));
     for number in 0..3 {
@@ -307,7 +307,8 @@ fn short_v2_keys_compact_the_v3_history_only_if_that_is_accepted() {
     assert_eq!(host.member.v2("PUT", "keys/a", "value=1").status, 201);
     host.assert_refusal(&[], "set --import-drop-history");
     host.start_etcd();
-    assert!(host.serves(host.link.clone(), &["--import-drop-history"]));
+    host.has_v2 = true;
+    assert!(host.serves(host.link.clone(), &[]));
 }
 
 /// SWAP-3

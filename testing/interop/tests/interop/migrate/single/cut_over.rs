@@ -23,9 +23,16 @@ fn beyond_the_quota() -> Pair {
     pair
 }
 
+/// A cut-over accepts an alarm in etcd only if the new cluster knows of an earlier attempt.
+fn record_an_attempt(pair: &Pair) {
+    pair.migrate("--cut-over").success();
+    pair.migrate("--abort").success();
+}
+
 #[test]
 fn copied_leases_and_ttls_expire_only_after_a_renewal_or_the_confirmation() {
     let mut pair = Pair::start(&["--enable-v2"], &[]);
+    record_an_attempt(&pair);
     // The alarm keeps the short leases in etcd, however long the cut-over takes.
     pair.old.put_leased("stays", 1, 8);
     pair.old.put_leased("switches", 2, 8);
@@ -105,7 +112,8 @@ fn without_the_new_cluster_etcd_is_released_only_by_the_process_that_stopped_it(
     set_alarm(&pair.old, "ACTIVATE", "CORRUPT");
     let error = pair.migrate("--cut-over --stall-timeout=5s").failure();
     assert_contains(&error, "etcd is still read-only");
-    assert_contains(&error, &format!("--to {} --abort", pair.new.url()));
+    let flags = "--without-v2 --confirm-retention --abort --force";
+    assert_contains(&error, &format!("--to {} {flags}", pair.new.url()));
     assert_contains(&pair.migrate("--abort").failure(), "add --force");
     assert!(!is_writable(&pair.old));
     pair.migrate("--abort --force").success();
@@ -115,6 +123,7 @@ fn without_the_new_cluster_etcd_is_released_only_by_the_process_that_stopped_it(
 #[test]
 fn a_return_without_progress_leaves_the_new_cluster_writable() {
     let pair = Pair::start(&[], &[]);
+    record_an_attempt(&pair);
     pair.old.put_leased("lock", 1, 8);
     set_alarm(&pair.old, "ACTIVATE", "CORRUPT");
     pair.migrate("--cut-over").success();
