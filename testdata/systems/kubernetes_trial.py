@@ -126,10 +126,10 @@ def restart(api, *extra_flags):
 
 def guide(etcd, quorate):
     """As in docs/guide/try.md."""
+    # The etcd of a Kubernetes cluster does not serve the v2 API.
+    del os.environ["ETCD_ENABLE_V2"]
     page = Page(quorate)
-    # As with kubeadm. The default of the etcd package differs.
-    database = Database(etcd, tls=True, size=1, first_port=2379, enable_v2="false")
-    api = ApiServer(database, event_ttl="20s", lease_reuse_duration_seconds=1)
+    api = ApiServer(Database(etcd, tls=True, size=1, first_port=2379), event_ttl="20s", lease_reuse_duration_seconds=1)
     path, old_servers = api.namespace("kinds"), api.process.command[1]
     Process("copy", *page.next_command())
     verifier = Process("verify", *page.next_command())

@@ -46,8 +46,10 @@ impl Host {
     fn serves(&mut self, program: PathBuf, flags: &[&str]) -> bool {
         let member = &mut self.member;
         member.server = program;
-        // etcd ignores this variable.
-        member.variables.insert("ETCD_IMPORT_DROP_HISTORY", self.has_v2.to_string());
+        if self.has_v2 {
+            // etcd ignores this variable.
+            member.variables.insert("ETCD_IMPORT_DROP_HISTORY", "true".to_owned());
+        }
         member.start(&[&FAST, flags].concat());
         wait_until("a healthy server, or its exit", || {
             !member.process().is_running() || http::is_healthy(member.client.number)
@@ -307,8 +309,7 @@ fn short_v2_keys_compact_the_v3_history_only_if_that_is_accepted() {
     assert_eq!(host.member.v2("PUT", "keys/a", "value=1").status, 201);
     host.assert_refusal(&[], "set --import-drop-history");
     host.start_etcd();
-    host.has_v2 = true;
-    assert!(host.serves(host.link.clone(), &[]));
+    assert!(host.serves(host.link.clone(), &["--import-drop-history"]));
 }
 
 /// SWAP-3

@@ -23,23 +23,27 @@ fn beyond_the_quota() -> Pair {
     pair
 }
 
-/// A cut-over accepts an alarm in etcd only if the new cluster knows of an earlier attempt.
-fn record_an_attempt(pair: &Pair) {
-    pair.migrate("--cut-over").success();
-    pair.migrate("--abort").success();
+/// Renews short leases in etcd until the command has succeeded, and returns its output.
+fn migrate_with_leases(pair: &Pair, flags: &str, leases: &[u64]) -> String {
+    let mut migration = Process::spawn(&mut pair.command(flags));
+    wait_until("the end of the migration", || {
+        for id in leases {
+            pair.old.call("lease/keepalive", json!({"ID": id}));
+        }
+        !migration.is_running()
+    });
+    migration.wait().success()
 }
 
 #[test]
 fn copied_leases_and_ttls_expire_only_after_a_renewal_or_the_confirmation() {
     let mut pair = Pair::start(&["--enable-v2"], &[]);
-    record_an_attempt(&pair);
-    // The alarm keeps the short leases in etcd, however long the cut-over takes.
-    pair.old.put_leased("stays", 1, 8);
-    pair.old.put_leased("switches", 2, 8);
-    set_alarm(&pair.old, "ACTIVATE", "CORRUPT");
     pair.old.v2("PUT", "keys/lock", "value=1&ttl=600");
     assert_contains(&pair.migrate("--confirm-switch").success(), "0 copied leases");
-    assert_contains(&pair.migrate("--cut-over --with-v2").success(), "--confirm-switch");
+    pair.old.put_leased("stays", 1, 8);
+    pair.old.put_leased("switches", 2, 8);
+    let output = migrate_with_leases(&pair, "--cut-over --with-v2", &[1, 2]);
+    assert_contains(&output, "--confirm-switch");
     pair.new.call("lease/keepalive", json!({"ID": 2}));
     wait_until("the end of the renewed lease", || pair.new.get("switches").is_none());
     pair.new.stop();
@@ -123,10 +127,8 @@ fn without_the_new_cluster_etcd_is_released_only_by_the_process_that_stopped_it(
 #[test]
 fn a_return_without_progress_leaves_the_new_cluster_writable() {
     let pair = Pair::start(&[], &[]);
-    record_an_attempt(&pair);
     pair.old.put_leased("lock", 1, 8);
-    set_alarm(&pair.old, "ACTIVATE", "CORRUPT");
-    pair.migrate("--cut-over").success();
+    migrate_with_leases(&pair, "--cut-over", &[1]);
     // A single member of etcd cannot restart a lease that has expired during the alarm.
     let ttl = || int(&pair.old.call("lease/timetolive", json!({"ID": 1}))["TTL"]);
     wait_until("an expired lease", || ttl() < 0);
