@@ -284,6 +284,9 @@ fn a_malformed_variable_is_named_at_the_start() {
 #[test]
 fn logs_and_status_do_not_reveal_the_endpoint_password() {
     let ([mut member], store) = (Member::group(), S3::start(Bucket::default()));
+    // An empty server forms no cluster while it cannot read its backup location.
+    start(&mut member, &store, &[], &[]);
+    member.stop();
     let url = "http://user:hunter2@127.0.0.1:1";
     let variables = [("AWS_ENDPOINT", url), ("AWS_PROXY_URL", url)];
     let proxy = format!("--discovery-proxy={url}");
