@@ -5,7 +5,7 @@ mod arguments;
 use std::path::Path;
 use std::process::ExitCode;
 
-use clap::{CommandFactory as _, Parser as _};
+use clap::{CommandFactory as _, FromArgMatches as _};
 use quorate_client::cli::usage;
 use quorate_daemon::config::version;
 use quorate_etcd_files as etcd_files;
@@ -39,7 +39,7 @@ pub fn run() -> ExitCode {
     if let Err(error) = check_secret_urls(&matches) {
         return finish(Err(error.into()));
     }
-    let arguments = Etcdutl::parse();
+    let arguments = Etcdutl::from_arg_matches(&matches).expect("clap has checked them");
     warn_if_set("--timeout", arguments.timeout.is_some());
     match arguments.command {
         Command::Version => finish(print_lines([
