@@ -12,7 +12,7 @@ fn utf16(text: &str, to_bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
     text.encode_utf16().flat_map(to_bytes).collect()
 }
 
-/// SECRET-1
+/// Existing backups and password hashes depend on these bytes (SECRET-1).
 #[test]
 fn each_kind_of_secret_keeps_its_bytes() {
     let cases: [(&str, &str, &str, &[&str], _); 11] = [
@@ -53,7 +53,7 @@ fn a_list_may_have_several_lines() {
     assert_eq!(secret("a\n\u{feff}b\n").flaw_of_list(), Some(ByteOrderMark));
 }
 
-/// SECRET-1
+/// Decoding the file would change the key (SECRET-1).
 #[test]
 fn utf_16_is_named_and_remains_a_key() {
     for to_bytes in [u16::to_le_bytes, u16::to_be_bytes] {
@@ -93,7 +93,7 @@ fn a_line_leaves_the_rest_of_the_input() {
     }
 }
 
-/// SECRET-2
+/// A second read would find the pipe empty (SECRET-2).
 #[test]
 fn a_pipe_keeps_its_content() {
     let (reader, mut writer) = io::pipe().unwrap();

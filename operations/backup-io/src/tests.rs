@@ -69,7 +69,7 @@ fn an_object_that_was_forged_without_the_key_is_reported_as_tampering() {
     }
 }
 
-/// SECRET-1
+/// A restore often uses a copy from a password manager (SECRET-1).
 #[test]
 fn a_key_that_was_saved_in_another_way_opens_the_backup_or_names_the_cause() {
     let directory = TempDir::new().unwrap();

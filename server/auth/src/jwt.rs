@@ -244,14 +244,19 @@ qfhZ/dvLRewBkUVx0VC7LD3icc1Eewh02w==
         std::fs::read_to_string(folder.join(name)).expect("the file is in the repository")
     }
 
+    fn write_key(path: &Path, text: &str) -> Option<std::path::PathBuf> {
+        if text.is_empty() {
+            return None;
+        }
+        std::fs::write(path, text).expect("a file");
+        Some(path.to_owned())
+    }
+
     /// Loads files with these texts. An empty text means no file.
     fn load(method: Algorithm, private: &str, public: &str) -> Result<Jwt, KeyError> {
         let directory = tempfile::tempdir().expect("a directory");
-        let [private, public] = [("private", private), ("public", public)].map(|(name, text)| {
-            let path = directory.path().join(name);
-            std::fs::write(&path, text).expect("a file");
-            (!text.is_empty()).then_some(path)
-        });
+        let private = write_key(&directory.path().join("private"), private);
+        let public = write_key(&directory.path().join("public"), public);
         Jwt::load(&JwtKeys { method, public, private, ttl: Duration::from_secs(600) })
     }
 
@@ -289,7 +294,7 @@ qfhZ/dvLRewBkUVx0VC7LD3icc1Eewh02w==
         }
     }
 
-    /// JWT-1
+    /// Otherwise the member would start, and every login would fail (JWT-1).
     #[test]
     fn keys_that_would_refuse_every_token_stop_the_start() {
         let (private, public) = generate(&rcgen::PKCS_ECDSA_P256_SHA256);

@@ -15,7 +15,7 @@ fn blocks(server: &mut Server) -> Vec<Vec<u8>> {
     headers.map(|frame| frame.payload).collect()
 }
 
-/// SENDING-3
+/// nghttp2 closes the connection without the update (SENDING-3).
 #[test]
 fn each_smaller_header_table_gets_one_size_update() {
     let mut server = Server::new();

@@ -202,7 +202,7 @@ mod tests {
         }
     }
 
-    /// DEADLINE-2
+    /// Only an earlier deadline resets the timer (DEADLINE-2).
     #[tokio::test(start_paused = true)]
     async fn calls_share_a_timer_and_each_expires_at_its_own_deadline() {
         let start = Instant::now();

@@ -355,7 +355,7 @@ async fn a_revocation_takes_effect_at_the_next_handshake() {
     assert_eq!(handshake(&server, &client).await.0, Ok("m2".to_owned()));
 }
 
-/// CERTFILE-1, PEM-1
+/// A failed reload keeps the previous list (CERTFILE-1, PEM-1).
 #[tokio::test]
 async fn a_revoked_client_stays_refused_when_its_list_is_joined_or_truncated() {
     let ours = Authority::new("ours");
@@ -395,7 +395,7 @@ async fn a_revocation_list_in_the_ca_file_is_refused_unless_it_takes_effect() {
     assert_refused(&server, &member(ours.sign("m2", &["127.0.0.1"], 2)), "Revoked").await;
 }
 
-/// SECRET-2
+/// The server reads these files twice, and a pipe yields its content once (SECRET-2).
 #[tokio::test]
 async fn a_certificate_and_its_key_may_come_from_a_pipe() {
     use std::io::Write as _;
@@ -652,7 +652,7 @@ fn an_unsupported_certificate_is_not_blamed_on_its_key() {
     assert!(error.contains("critical extension 1.3.9999") && !error.contains("m1.key"), "{error}");
 }
 
-/// TLS-5
+/// The operator learns of them before a client is refused (TLS-5).
 #[test]
 fn unsupported_certificates_of_a_member_are_named_at_its_start() {
     let ours = Authority::new("ours");

@@ -307,7 +307,7 @@ mod tests {
         );
     }
 
-    /// SRV-1
+    /// The search list may find the records of another cluster (SRV-1).
     #[test]
     fn a_listing_from_another_domain_of_the_search_list_does_not_end_the_wait() {
         let listing = |name: &str| Listing { names: vec![name.to_owned()], ..Listing::default() };

@@ -63,7 +63,7 @@ fn https(port: &Port) -> String {
     port.url().replace("http", "https")
 }
 
-/// TLS-5
+/// The TLS library's own error does not name the cause (TLS-5).
 #[test]
 fn the_start_the_log_and_the_client_name_an_unsupported_feature() {
     let mut site = Site::start().unwrap();

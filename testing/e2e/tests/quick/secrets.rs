@@ -32,7 +32,7 @@ fn ctl_with_input(member: &Member, command: &str, input: &str) -> Output {
     Process::spawn_with(&mut ctl, |ctl| ctl.stdin(file)).wait()
 }
 
-/// SECRET-3
+/// A copy of the visible text would not work later (SECRET-3).
 #[test]
 fn a_new_cluster_refuses_secrets_with_invisible_bytes() {
     let location = scratch();
@@ -65,7 +65,7 @@ fn a_new_cluster_refuses_secrets_with_invisible_bytes() {
     member.wait_ready();
 }
 
-/// SECRET-3
+/// Refusing a flawed secret here would lock the operator out (SECRET-3).
 #[test]
 fn an_existing_cluster_keeps_its_secrets_through_a_join_and_a_restore() {
     let location = scratch();
@@ -138,7 +138,7 @@ fn replacing_flawed_secrets_clears_the_findings_and_keeps_the_old_backup() {
     assert!(member.ctl(&get).success().contains("key\nvalue\n"));
 }
 
-/// SECRET-1, SECRET-3
+/// The stored hash covers the invisible bytes, too (SECRET-1, SECRET-3).
 #[test]
 fn an_existing_cluster_takes_a_root_password_as_it_is() {
     let [mut member] = cluster(&[]);

@@ -121,7 +121,7 @@ fn kubernetes_redeployment() {
     run("kubernetes-redeployment", &[&kubernetes, &helm]);
 }
 
-/// ROLLOUT-1, ROLLOUT-2, ROLLOUT-3
+/// No rollout costs the quorum or the last copy (ROLLOUT-1, ROLLOUT-2, ROLLOUT-3).
 #[test]
 fn helm_rollouts() {
     let [kubernetes, helm] = needs([KUBERNETES, HELM]);

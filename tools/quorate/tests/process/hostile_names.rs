@@ -21,8 +21,7 @@ enum Shows {
     Nothing,
 }
 
-/// Commands in the order in which they run. `$NAME` stands for [`NAME`], `$DATA` for the data
-/// directory, `$BACKUP` for the backup, and `$URL` for the client URL.
+/// Commands in the order in which they run. [`Site::expand`] replaces the placeholders.
 const WHILE_RUNNING: &[(Shows, &str)] = &[
     (Shows::Name, "quoratectl status"),
     (Shows::Nothing, "quoratectl doctor"),

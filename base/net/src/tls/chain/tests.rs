@@ -67,7 +67,7 @@ fn a_usage_for_servers_does_not_serve_clients() {
     }
 }
 
-/// TLS-5
+/// The check before a switch must predict the handshake (TLS-5).
 #[test]
 fn handshakes_and_file_checks_name_the_same_unsupported_feature() {
     for (name, cause) in [

@@ -107,7 +107,7 @@ fn every_kind_of_file_reads_the_same_however_it_was_saved() {
     }
 }
 
-/// PEM-1
+/// `cat` can leave a marker in the middle of a line (PEM-1).
 #[test]
 fn joined_files_yield_both_entries_or_name_the_cause() {
     for (read, [first, second]) in bundles() {
@@ -142,7 +142,7 @@ fn a_truncated_bundle_is_refused() {
     }
 }
 
-/// PEM-1
+/// A skipped revocation list would let clients in (PEM-1).
 #[test]
 fn an_unreadable_entry_fails_the_whole_bundle() {
     for (read, [first, second]) in bundles() {
@@ -169,7 +169,7 @@ fn an_unreadable_entry_fails_the_whole_bundle() {
     assert_error(certificates, fixtures::text("trust-settings.pem"), "trust settings");
 }
 
-/// PEM-2
+/// Operators disable a CA by commenting it out (PEM-2).
 #[test]
 fn comments_do_not_count() {
     let old = certificate();

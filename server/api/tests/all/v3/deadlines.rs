@@ -31,7 +31,7 @@ async fn count(member: &Member, first: u8) -> i64 {
     kv.range(grpc::range_between([first], [first + 1])).await.unwrap().into_inner().count
 }
 
-/// DEADLINE-1
+/// Expiry cleans up as a cancellation does (DEADLINE-1).
 #[test]
 fn a_waiter_leaves_the_queue_at_its_deadline() {
     block_on(async {

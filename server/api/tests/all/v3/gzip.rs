@@ -118,7 +118,7 @@ fn corrupt_gzip_and_other_encodings_are_refused() {
     });
 }
 
-/// ENCODING-1
+/// The checks apply to the decompressed size (ENCODING-1).
 #[test]
 fn gzip_does_not_get_around_the_size_limit_or_the_login() {
     block_on(async {
@@ -143,7 +143,7 @@ fn gzip_does_not_get_around_the_size_limit_or_the_login() {
     });
 }
 
-/// ENCODING-1, ENCODING-2
+/// A small request can expand a thousandfold (ENCODING-1, ENCODING-2).
 #[test]
 fn a_gzip_request_reserves_its_decompressed_size() {
     block_on(async {
