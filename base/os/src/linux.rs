@@ -190,6 +190,18 @@ pub fn try_machine_lock(name: &str) -> io::Result<Option<OwnedFd>> {
     }
 }
 
+/// Calls `work` with a path of a few bytes that leads to `directory`.
+///
+/// # Errors
+/// Those of `work`, and if the directory cannot be opened.
+pub fn with_short_path<T>(
+    directory: &Path,
+    work: impl FnOnce(&Path) -> io::Result<T>,
+) -> io::Result<T> {
+    let directory = File::open(directory)?;
+    work(Path::new(&format!("/proc/self/fd/{}", directory.as_raw_fd())))
+}
+
 /// Parses the address of a Unix socket as systemd writes it: a path, or `@` and an abstract name.
 ///
 /// # Errors

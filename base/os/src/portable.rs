@@ -52,6 +52,20 @@ pub fn is_deleted(file: &File) -> io::Result<bool> {
     Ok(file.metadata()?.nlink() == 0)
 }
 
+/// Calls `work` with a path of a few bytes that leads to `directory`: a temporary link.
+///
+/// # Errors
+/// Those of `work`, and if `/tmp` is not writable.
+pub fn with_short_path<T>(
+    directory: &Path,
+    work: impl FnOnce(&Path) -> io::Result<T>,
+) -> io::Result<T> {
+    let link = format!("/tmp/quorate-{:x}", u128::from_le_bytes(crate::random()));
+    std::os::unix::fs::symlink(std::path::absolute(directory)?, &link)?;
+    let result = work(Path::new(&link));
+    fs::remove_file(link).and(result)
+}
+
 /// The current path of an open directory, even if it was moved. Its parents must be readable.
 pub fn directory_path(directory: &File) -> Option<PathBuf> {
     let flags = OFlags::RDONLY | OFlags::CLOEXEC;

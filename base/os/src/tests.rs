@@ -34,6 +34,17 @@ macro_rules! test_implementation {
                 assert!(file.as_file().metadata().unwrap().blocks() * 512 >= 200_000);
             }
 
+            #[test]
+            fn a_short_path_leads_to_its_directory() {
+                let dir = tempfile::Builder::new().prefix(&"long".repeat(40)).tempdir().unwrap();
+                let write = |short: &Path| {
+                    assert!(short.as_os_str().len() < 60);
+                    fs::write(short.join("file"), "")
+                };
+                os::with_short_path(dir.path(), write).unwrap();
+                assert!(dir.path().join("file").exists());
+            }
+
             /// The tests with root show the other answer, on btrfs and XFS.
             #[test]
             fn only_linux_can_tell_that_a_file_is_not_copy_on_write() {

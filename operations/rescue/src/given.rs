@@ -39,15 +39,12 @@ impl<D: Disk + 'static> Host for Given<D> {
     }
 }
 
-/// The server's side: the directories that the command has made of `from`.
-pub(crate) fn list(transport: Transport, from: &[String]) -> Result<Vec<(String, Files)>, String> {
+/// The server's side: the directories that the command has made of `--from`.
+pub(crate) fn list(transport: Transport) -> Result<Vec<(String, Files)>, String> {
     let mut directories =
         Client { transport, proof: 0 }.describe(&ChangedServer::default())?.directories;
-    directories.retain(|(name, _)| from.iter().any(|from| name.starts_with(from)));
-    let is_listed = |from: &String| directories.iter().any(|(name, _)| name.starts_with(from));
-    if !from.iter().all(is_listed) {
-        return Err("another command has replaced this one's sources: repeat it".to_owned());
-    }
+    // A command has no data directory of its own.
+    directories.retain(|(name, _)| !name.is_empty());
     Ok(directories)
 }
 

@@ -40,10 +40,7 @@ pub trait Site {
     fn backup(&mut self) -> Option<Result<Repository, BackupError>>;
 
     /// Reaches it on the command, for its [`crate::Given`] sources.
-    ///
-    /// # Errors
-    /// The text for the operator.
-    fn command(&mut self) -> Result<Transport, WriteError>;
+    fn command(&mut self) -> Transport;
 
     /// An empty journal that lasts as long as its handles.
     ///
@@ -317,7 +314,7 @@ impl Survey {
         if options.from.is_empty() {
             return Ok(());
         }
-        for (name, files) in given::list(site.command()?, &options.from)? {
+        for (name, files) in given::list(site.command())? {
             let Some(position) = self.add_directory(name.clone(), files)? else {
                 if planted!(IgnoresEmptySource) {
                     continue;

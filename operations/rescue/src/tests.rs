@@ -95,8 +95,8 @@ impl Site for MemorySite {
         Some(Location { url: self.backup.path().display().to_string(), key_file }.open())
     }
 
-    fn command(&mut self) -> Result<Transport, WriteError> {
-        Err("these tests have no --from".into())
+    fn command(&mut self) -> Transport {
+        Rc::new(|_| Err("these tests have no --from".to_owned()))
     }
 
     fn scratch(&mut self) -> Result<Journal<MemoryDisk>, LogError> {

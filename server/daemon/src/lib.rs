@@ -4,12 +4,12 @@
 #![deny(clippy::print_stderr, clippy::print_stdout)]
 
 pub mod bootstrap;
+mod command_socket;
 pub mod config;
 pub mod convert;
 pub mod exposure;
 mod join;
 pub mod layout;
-pub mod local_request;
 pub mod logging;
 pub mod memory;
 pub mod rescue;

@@ -2,18 +2,21 @@
 //! [`quorate_rescue`], which decides.
 //!
 //! A running server does the work itself, because it has the settings and the lock of its directory
-//! ([`crate::local_request`]). Otherwise the command does, with the settings that it has found.
-//! The sources in `--from` are always opened by the command (`given`).
+//! ([`crate::command_socket`]). Otherwise the command does, with the settings that it has found.
+//! The sources in `--from` are always opened by the command.
 //!
 //! Neither moves the files of a running member. It records its decision in the directory, and the
 //! server then restarts its member, as it would after a crash.
 
-mod given;
 mod local;
+mod messages;
 mod site;
 
+use std::io;
 use std::path::Path;
+use std::rc::Rc;
 use std::sync::Arc;
+use std::thread::sleep;
 use std::time::Duration;
 
 use quorate_backup_io::ScratchDisk;
@@ -23,18 +26,17 @@ use quorate_net::tls::Tls;
 use quorate_node::data_dir::{self, aside};
 use quorate_node::disk::{DirLock, FsDisk};
 use quorate_proto::shell::quote_path;
-use quorate_rescue::{Given, Mode, Options, Outcome, Settings, WriteError};
-use quorate_store::codec::{DecodeError, Read, Wire as _};
-use quorate_store::wire;
+use quorate_rescue::{Given, Mode, Options, Outcome, Settings, Transport, WriteError, respond};
 
 pub(crate) use self::local::{LocalServer, MemberState};
+use self::messages::Message;
+pub use self::messages::{Response, Task};
 use self::site::ServerSite;
 pub use self::site::normalize_location;
+use crate::command_socket::{self, Connection, Listener};
 use crate::config::Config;
-use crate::convert;
 use crate::join::{self, blocking};
-use crate::layout;
-use crate::local_request::{self, RESCUE, Response};
+use crate::{convert, layout, root_password};
 
 /// How often the end of a restart is looked for, and how many times.
 const RESTART_INTERVAL: Duration = Duration::from_millis(50);
@@ -46,39 +48,16 @@ const ONLY_JOINS: &str = "A server whose files were moved only joins an existing
 const MAY_CREATE: &str =
     "The server may now create an empty cluster, unless it is restarted first.";
 
-/// What a command asks for.
-#[derive(Clone, Debug)]
-#[allow(clippy::large_enum_variant, reason = "a command has one task")]
-pub enum Task {
-    /// Plan a rescue, and perhaps carry it out.
-    Rescue(Options),
-    /// Move the member's files aside. With `true`, a running server may then create a cluster.
-    MoveAside(bool),
-}
-
-// Tag 1 is retired: its options had no choice about leased keys.
-wire! { enum Task { 2 => MoveAside(may_create), 3 => Rescue(options), } else "task of a command" }
-
-/// Explains the response of a server that does not know the tag of a task.
-fn explain_old_server(error: String) -> String {
-    if error != DecodeError::Bad("task of a command").to_string() {
-        return error;
-    }
-    "the server runs an older version than this command, so nothing was changed. Restart it with \
-     this version, or stop it, and repeat the command"
-        .to_owned()
-}
-
 /// Whether a server uses the `--data-dir` at `root`.
 #[must_use]
 pub fn is_running(root: &Path) -> bool {
     let files = layout::files(root).ok().and_then(|path| FsDisk::open(&path).ok());
-    files.is_some_and(|disk| local_request::is_in_use(&disk))
+    files.is_some_and(|disk| command_socket::is_in_use(&disk))
 }
 
-/// Performs a task on the `--data-dir` at `root`. Returns whether it was not refused, and the text
-/// for the operator. `given` has the sources in `--from`. `read_config` is called only if no server
-/// runs, and also returns a line that says where the settings come from.
+/// Performs a task on the `--data-dir` at `root`. `given` has the sources in `--from`.
+/// `read_config` is called only if no server runs, and also returns a line that says where the
+/// settings come from.
 ///
 /// # Errors
 /// The text for the operator.
@@ -87,65 +66,103 @@ pub fn execute(
     task: &Task,
     given: Given<ScratchDisk>,
     read_config: impl FnOnce(&Options) -> Result<(Config, String), WriteError>,
-) -> Result<(bool, String), WriteError> {
+) -> Result<Response, WriteError> {
     let path = layout::files(root).map_err(|error| error.to_string())?;
-    let listening = (!given.0.is_empty()).then(|| given::listen(&path, given)).transpose();
-    let _listening = listening.map_err(|error| format!("{}: {error}", path.display()))?;
-    let mut request = Vec::new();
-    task.encode(&mut request);
-    if let Some(result) = RESCUE.send(&path, &request).map_err(explain_old_server)? {
-        for _ in (0..MAX_RESTART_CHECKS).take_while(|_| aside::is_moving(&path)) {
-            std::thread::sleep(RESTART_INTERVAL);
-        }
-        return Ok(result);
-    }
     let disk = FsDisk::open(&path)?;
-    let is_plan = matches!(task, Task::Rescue(options) if !options.applies);
-    let _lock = if is_plan { DirLock::take_to_read(&disk)? } else { Some(DirLock::take(&disk)?) };
-    match quorate_log::check_format(&disk) {
+    if let Some(server) = Connection::open(&disk)? {
+        let response = delegate(&server, task, &in_process(given))?;
+        for _ in (0..MAX_RESTART_CHECKS).take_while(|_| aside::is_moving(&path)) {
+            sleep(RESTART_INTERVAL);
+        }
+        return Ok(response);
+    }
+    match task {
+        Task::Rescue(options) => rescue_stopped(root, &disk, options, given, read_config),
+        Task::MoveAside(may_create) => move_stopped(&disk, *may_create),
+        Task::ResetRootPassword => {
+            Err(format!("no server is using {}: start it first", root.display()).into())
+        }
+    }
+}
+
+/// Has a running server perform the task.
+fn delegate(server: &Connection, task: &Task, sources: &Transport) -> Result<Response, WriteError> {
+    server.send(task)?;
+    loop {
+        let message = server.receive().map_err(|error| {
+            format!("no result from the server ({error}): see its log. If it has exited, try again")
+        });
+        match message? {
+            Message::Finished(response) => return Ok(response),
+            Message::Failed(text) => return Err(text.into()),
+            Message::Read(request) => server.send(&sources(request.into())?)?,
+        }
+    }
+}
+
+fn rescue_stopped(
+    root: &Path,
+    disk: &FsDisk,
+    options: &Options,
+    given: Given<ScratchDisk>,
+    read_config: impl FnOnce(&Options) -> Result<(Config, String), WriteError>,
+) -> Result<Response, WriteError> {
+    let _lock =
+        if options.applies { Some(DirLock::take(disk)?) } else { DirLock::take_to_read(disk)? };
+    quorate_log::check_format(disk)?;
+    if options.applies {
+        aside::finish_interrupted(disk.path())?;
+    }
+    let (mut config, description) = read_config(options)?;
+    let (outcome, text) = quorate_net::runtime()?.block_on(async {
+        join::fill_defaults(&mut config).await?;
+        config.member.data_dir = disk.path().to_owned();
+        let urls = [&config.listen_client_urls[..], &config.listen_peer_urls];
+        let tls = Tls::load(&config.tls, root, urls)?;
+        let server = LocalServer::new(config, tls, None);
+        server.set_member(MemberState::Stopped);
+        let options = options.clone();
+        blocking(move || server.rescue(&options, in_process(given), Some(description))).await
+    })?;
+    if !outcome.is_ok() {
+        return Ok(Response::Refused(text));
+    }
+    if !options.applies {
+        return Ok(Response::Done(text));
+    }
+    aside::finish_interrupted(disk.path())?;
+    Ok(Response::Done(text + "\nThe server is not running: start it."))
+}
+
+fn in_process(given: Given<ScratchDisk>) -> Transport {
+    Rc::new(move |request| Ok(respond(&given, request.into(), true).into()))
+}
+
+fn move_stopped(disk: &FsDisk, may_create: bool) -> Result<Response, WriteError> {
+    let path = disk.path();
+    let _lock = DirLock::take(disk)?;
+    match quorate_log::check_format(disk) {
         // An old directory may be too damaged to convert.
-        Err(LogError::Older { .. })
-            if matches!(task, Task::MoveAside(_)) && !convert::is_begun(&path)? => {}
+        Err(LogError::Older { .. }) if !convert::is_begun(path)? => {}
         result => result?,
     }
-    let finish = || if is_plan { Ok(()) } else { aside::finish_interrupted(&path) };
-    finish()?;
-    let (is_ok, mut text) = match task {
-        Task::MoveAside(_) => (true, move_aside(&path)?),
-        Task::Rescue(options) => quorate_net::runtime()?.block_on(async {
-            let (mut config, description) = read_config(options)?;
-            join::fill_defaults(&mut config).await?;
-            config.member.data_dir.clone_from(&path);
-            let urls = [&config.listen_client_urls[..], &config.listen_peer_urls];
-            let tls = Tls::load(&config.tls, root, urls)?;
-            let server = LocalServer::new(config, tls, None);
-            server.set_member(MemberState::Stopped);
-            let (outcome, text) = server.rescue(options.clone(), Some(description)).await?;
-            Ok::<_, WriteError>((outcome.is_ok(), text))
-        })?,
-    };
-    finish()?;
-    if matches!(task, Task::MoveAside(_)) {
-        for folder in convert::rename_old_folders(&path)? {
-            text += &format!(
-                "\nFiles of an earlier format are in {} instead, where a rescue does not read them.",
-                quote_path(&folder)
-            );
-        }
+    aside::finish_interrupted(path)?;
+    let mut text = move_aside(path)?;
+    aside::finish_interrupted(path)?;
+    for folder in convert::rename_old_folders(path)? {
+        text += &format!(
+            "\nFiles of an earlier format are in {} instead, where a rescue does not read them.",
+            quote_path(&folder)
+        );
     }
-    text += &match task {
-        Task::MoveAside(true) => {
-            "\nThe server is not running, and only a running server accepts --new-cluster. Start \
-             it. If it then waits, repeat this command."
-                .to_owned()
-        }
-        Task::MoveAside(false) => {
-            format!("\n{ONLY_JOINS}\nIt is not running: start it, or restore into its directory.")
-        }
-        Task::Rescue(_) if is_ok && !is_plan => "\nThe server is not running: start it.".to_owned(),
-        Task::Rescue(_) => String::new(),
-    };
-    Ok((is_ok, text))
+    Ok(Response::Done(if may_create {
+        format!(
+            "{text}\nThe server is not running, and only a running server accepts --new-cluster. \
+             Start it. If it then waits, repeat this command."
+        )
+    } else {
+        format!("{text}\n{ONLY_JOINS}\nIt is not running: start it, or restore into its directory.")
+    }))
 }
 
 fn move_aside(path: &Path) -> Result<String, WriteError> {
@@ -164,82 +181,111 @@ fn move_aside(path: &Path) -> Result<String, WriteError> {
 
 impl LocalServer {
     /// Performs the tasks of commands, one at a time.
-    pub(crate) async fn serve_requests(self: Arc<Self>) -> ! {
+    pub(crate) async fn serve_commands(self: Arc<Self>) -> ! {
+        let mut has_warned = false;
         loop {
-            let request = RESCUE.receive(self.path()).await;
-            let task = Task::decode(&mut Read::new(request.content.clone().into()));
-            let event = match task {
-                Ok(Task::MoveAside(may_create)) => Some(Event::MovedAside { may_create }),
-                Ok(Task::Rescue(_)) | Err(_) => None,
-            };
-            let mut has_moved = false;
-            let work = async {
-                let result = async { self.perform(task?).await }.await;
-                has_moved = event.is_some() && result.is_ok();
-                match result {
-                    Ok((true, text)) => Response::Done(text),
-                    Ok((false, text)) => Response::Refused(text),
-                    Err(error) => Response::Failed(error.to_string()),
-                }
-            };
-            RESCUE.serve(self.path(), request, work).await;
-            // After the response, because the server may exit without a member.
-            if has_moved {
-                *local::lock(&self.last_move) = event;
-                self.restart();
+            let Err(error) = self.listen().await;
+            // The disk may be full for a long time.
+            if !std::mem::replace(&mut has_warned, true) {
+                tracing::warn!(%error, "cannot listen for commands in the data directory");
+            }
+            tokio::time::sleep(command_socket::BIND_INTERVAL).await;
+        }
+    }
+
+    async fn listen(self: &Arc<Self>) -> io::Result<!> {
+        let listener = Listener::bind(self.path())?;
+        loop {
+            let command = listener.accept().await?;
+            let server = self.clone();
+            if let Err(error) = blocking(move || server.serve_command(command)).await {
+                tracing::warn!(%error, "cannot respond to a command");
             }
         }
     }
 
-    async fn perform(self: &Arc<Self>, task: Task) -> Result<(bool, String), WriteError> {
-        let options = match (task, self.clone()) {
-            (Task::Rescue(options), _) => options,
-            (Task::MoveAside(may_create), server) => {
-                let text = blocking(move || move_aside(server.path())).await?;
-                let next = if may_create { MAY_CREATE } else { ONLY_JOINS };
-                return Ok((true, format!("{text}\n{next}")));
+    fn serve_command(self: &Arc<Self>, command: Connection) -> io::Result<()> {
+        let task = command.greet()?;
+        let command = Rc::new(command);
+        let connection = command.clone();
+        let sources = Rc::new(move |request: Vec<u8>| {
+            let sent = connection.send(&Message::Read(request.into()));
+            let reply = sent.and_then(|()| connection.receive());
+            reply.map_err(|error| format!("the command does not respond: {error}"))
+        });
+        let response = match self.perform(&task, sources) {
+            Ok(response) => response,
+            Err(error) => return command.send(&Message::Failed(error.to_string())),
+        };
+        let sent = command.send(&Message::Finished(response));
+        // After the response, because the server may exit without a member.
+        if let Task::MoveAside(may_create) = task {
+            *local::lock(&self.last_move) = Some(Event::MovedAside { may_create });
+            self.restart();
+        }
+        sent
+    }
+
+    fn perform(self: &Arc<Self>, task: &Task, sources: Transport) -> Result<Response, WriteError> {
+        match task {
+            Task::Rescue(options) => {
+                let (outcome, text) = self.rescue(options, sources, None)?;
+                Ok(match &outcome.cluster {
+                    Some(cluster) => self.await_leader(cluster.id, text),
+                    None if outcome.is_ok() => Response::Done(text),
+                    None => Response::Refused(text),
+                })
             }
-        };
-        let (outcome, text) = self.rescue(options, None).await?;
-        let Some(cluster) = &outcome.cluster else {
-            return Ok((outcome.is_ok(), text));
-        };
+            Task::MoveAside(may_create) => {
+                let next = if *may_create { MAY_CREATE } else { ONLY_JOINS };
+                Ok(Response::Done(format!("{}\n{next}", move_aside(self.path())?)))
+            }
+            Task::ResetRootPassword => {
+                let reset = root_password::reset(self.node(), &self.config);
+                let result = self.runtime.block_on(reset);
+                result.map_err(|error| format!("cannot reset the root password: {error}"))?;
+                let text = "root password reset from --root-password-file";
+                tracing::warn!("{text}");
+                Ok(Response::Done(text.to_owned()))
+            }
+        }
+    }
+
+    fn await_leader(&self, cluster_id: u64, text: String) -> Response {
         for _ in 0..MAX_RESTART_CHECKS {
-            let node = self.node().filter(|node| node.cluster_id() == cluster.id);
+            let node = self.node().filter(|node| node.cluster_id() == cluster_id);
             if node.is_some_and(|node| node.cluster().status().leader.is_some()) {
-                return Ok((true, text));
+                return Response::Done(text);
             }
-            tokio::time::sleep(RESTART_INTERVAL).await;
+            sleep(RESTART_INTERVAL);
         }
         let problem = "The new member does not serve yet: see the server's log. Do not start over.";
-        Ok((false, format!("{text}\n{problem}")))
+        Response::NotServing(format!("{text}\n{problem}"))
     }
 
     /// Performs `--force-new-cluster`. Also returns the text for the operator.
-    pub(crate) async fn force(self: &Arc<Self>) -> Result<(Outcome, String), WriteError> {
+    pub(crate) async fn force(self: Arc<Self>) -> Result<(Outcome, String), WriteError> {
         let accepts_split_brain = self.config.member.force_despite_leader;
         let options = Options { applies: true, accepts_split_brain, ..Options::default() };
-        self.rescue(Options { mode: Mode::Flag, ..options }, None).await
+        let options = Options { mode: Mode::Flag, ..options };
+        blocking(move || self.rescue(&options, in_process(Given(Vec::new())), None)).await
     }
 
-    async fn rescue(
+    fn rescue(
         self: &Arc<Self>,
-        options: Options,
+        options: &Options,
+        sources: Transport,
         description: Option<String>,
     ) -> Result<(Outcome, String), WriteError> {
-        let server = self.clone();
-        blocking(move || {
-            let mut site = ServerSite::new(server.clone());
-            let settings = site.settings(data_dir::flag_value(server.path()))?;
-            let settings = Settings { description, ..settings };
-            let outcome = quorate_rescue::rescue(&mut site, &settings, &options)?;
-            let text = outcome.text(&settings, &options);
-            if outcome.cluster.is_some() {
-                tracing::warn!("{text}");
-                server.restart();
-            }
-            Ok((outcome, text))
-        })
-        .await
+        let mut site = ServerSite::new(self.clone(), sources);
+        let settings = site.settings(data_dir::flag_value(self.path()))?;
+        let settings = Settings { description, ..settings };
+        let outcome = quorate_rescue::rescue(&mut site, &settings, options)?;
+        let text = outcome.text(&settings, options);
+        if outcome.cluster.is_some() {
+            tracing::warn!("{text}");
+            self.restart();
+        }
+        Ok((outcome, text))
     }
 }

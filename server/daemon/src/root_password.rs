@@ -21,7 +21,7 @@ use quorate_secret::{Flaw, Secret};
 use quorate_store::auth::{Change, ROOT, Refusal as AuthRefusal};
 use quorate_store::{Auth, Operation, Refusal, Requester};
 
-use crate::local_request::{RESET_ROOT_PASSWORD, Response};
+use crate::config::Config;
 
 /// bcrypt ignores further bytes.
 const MAX_BYTES: usize = 72;
@@ -162,27 +162,14 @@ fn single_line(path: &Path, secret: &Secret) -> Result<String, RootPasswordError
     }
 }
 
-/// Executes the requests of `quorate util reset-root-password`.
-pub(crate) async fn serve_resets(node: &Node, file: Option<&Path>) -> ! {
-    let data_dir = &node.config().data_dir;
-    loop {
-        let request = RESET_ROOT_PASSWORD.receive(data_dir).await;
-        let work = async {
-            match reset(node, file).await {
-                Ok(()) => {
-                    let text = "root password reset from --root-password-file";
-                    tracing::warn!("{text}");
-                    Response::Done(text.to_owned())
-                }
-                Err(error) => Response::Failed(format!("cannot reset the root password: {error}")),
-            }
-        };
-        RESET_ROOT_PASSWORD.serve(data_dir, request, work).await;
-    }
-}
-
-async fn reset(node: &Node, file: Option<&Path>) -> Result<(), Box<dyn Error + Send + Sync>> {
-    let file = file.ok_or("restart this server with --root-password-file first")?.to_owned();
+/// Performs `quorate util reset-root-password`. `node` is the server's member, if that runs.
+pub(crate) async fn reset(
+    node: Option<Node>,
+    config: &Config,
+) -> Result<(), Box<dyn Error + Send + Sync>> {
+    let file = config.root_password_file.clone();
+    let file = file.ok_or("restart this server with --root-password-file first")?;
+    let node = &node.ok_or("this server's member is not running: see the server's log")?;
     // The file may have changed since the start.
     let password = spawn_blocking(move || RootPassword::read(&file).text).await??;
     if let Err(error) = node.reader().wait_for_read_index().await {

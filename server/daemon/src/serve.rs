@@ -41,7 +41,7 @@ use crate::config::{ClusterState, Config, Console};
 use crate::join::{self};
 use crate::layout::{self, Takeover};
 use crate::rescue::{LocalServer, MemberState};
-use crate::root_password::{RootPassword, serve_resets};
+use crate::root_password::RootPassword;
 use crate::shutdown::{self, Phase};
 use crate::traces::Provider;
 use crate::{exposure, memory, systemd};
@@ -399,7 +399,6 @@ async fn wait_for_end(
             error => Err(error),
         },
         _ = restarts.changed() => Ok(End::Event(Event::Changed)),
-        never = serve_resets(node, config.root_password_file.as_deref()) => match never {},
         never = join::search(node), if has_join => match never {},
     };
     // The member may have ended for another reason while it waited for the quorum.

@@ -32,6 +32,8 @@ const ETCD_MARKER: &str = "member";
 pub const SETTINGS_FILE: &str = "server-settings";
 /// The backup locations that the server has used. It stays if the member's files are moved aside.
 pub const BACKUP_LOCATIONS_FILE: &str = "backup-locations";
+/// The socket through which commands reach the running server.
+pub const SOCKET_FILE: &str = "command.socket";
 /// The subdirectory in which the files are written, until all of them are complete.
 const UNFINISHED: &str = "importing";
 const IDENTITY: &str = "identity";
@@ -41,7 +43,7 @@ const MOVED: &str = "removed-";
 pub const CONVERTING: &str = "converting";
 /// Begins the names of the subdirectories with files of an earlier format.
 pub const OLD_FORMAT: &str = "old-format-";
-/// Begins the names of the requests and unfinished directories of a rescue.
+/// Begins the names of the unfinished directories of a rescue.
 const RESCUE: &str = "rescue";
 
 /// Why a directory is not a data directory of Quorate.
@@ -163,6 +165,7 @@ fn is_auxiliary(name: &OsStr) -> bool {
         || name.starts_with(OLD_FORMAT)
         || name.starts_with(RESCUE)
         || name == CONVERTING
+        || name == SOCKET_FILE
         || name == AUDIT_MARKER
 }
 

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use quorate_backup::Repository;
 use quorate_client::cli::progress::Progress;
-use quorate_daemon::local_request::RESET_ROOT_PASSWORD;
 use quorate_daemon::rescue::Task;
 use quorate_daemon::restore::write;
 use quorate_daemon::{bootstrap, convert, layout};
@@ -61,7 +60,7 @@ pub fn execute(command: &UtilCommand, command_line: fn() -> clap::Command) -> Do
             perform_on_server(data_dir.as_deref(), Task::MoveAside(*new_cluster), &mut settings)
         }
         UtilCommand::ResetRootPassword { data_dir } => {
-            reset_root_password(&settings.data_dir(data_dir.as_deref())?)
+            perform_on_server(data_dir.as_deref(), Task::ResetRootPassword, &mut settings)
         }
         UtilCommand::Import(command) => {
             let mut command = command.clone();
@@ -87,14 +86,6 @@ fn perform_on_server(data_dir: Option<&Path>, task: Task, settings: &mut ServerS
     let data_dir = settings.data_dir(data_dir)?;
     settings.add_stored(&data_dir);
     perform(&data_dir, task, settings)
-}
-
-fn reset_root_password(data_dir: &Path) -> Done {
-    let path = layout::files(&act_as_owner(data_dir)?.dir)?;
-    data_dir::check(&path)?;
-    let no_server = || format!("no server is using {}: start it first", data_dir.display());
-    let (is_done, text) = RESET_ROOT_PASSWORD.send(&path, b"")?.ok_or_else(no_server)?;
-    print(text).map(|_| is_done)
 }
 
 /// Checks every record of a data directory.

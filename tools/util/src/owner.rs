@@ -13,7 +13,7 @@ use std::rc::Rc;
 
 use quorate_backup::{BackupError, ObjectStore, Repository, Request, StoreResult};
 use quorate_backup_io::Location;
-use quorate_node::data_dir::NESTED;
+use quorate_node::data_dir::{NESTED, SOCKET_FILE};
 use quorate_os::{effective_user, set_effective_user};
 
 use crate::output::named;
@@ -69,10 +69,10 @@ fn find_owner(data_dir: &Path) -> Option<Metadata> {
     let link = parts.filter(|part| part.is_symlink() && part.uid() != 0).last();
     // The server's own file comes first: a volume may be root's, or a server may run as root. To
     // pass for such a server, it is not enough to rename some other file of root.
-    let identities = [path.join("identity"), path.join(NESTED).join("identity")];
-    let mut identities = identities.iter().filter_map(|file| file.symlink_metadata().ok());
-    let identity = identities.find(|file| file.uid() != 0 || file.len() == IDENTITY_BYTES);
-    link.or(identity).or_else(|| path.ancestors().find_map(|part| part.metadata().ok()))
+    let files = [path.join("identity"), path.join(NESTED).join("identity"), path.join(SOCKET_FILE)];
+    let mut files = files.iter().filter_map(|file| file.symlink_metadata().ok());
+    let server_file = files.find(|file| file.uid() != 0 || file.len() == IDENTITY_BYTES);
+    link.or(server_file).or_else(|| path.ancestors().find_map(|part| part.metadata().ok()))
 }
 
 impl Owner {

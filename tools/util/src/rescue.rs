@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::Parser;
-use quorate_daemon::rescue::{Task, execute};
+use quorate_daemon::rescue::{Response, Task, execute};
 use quorate_rescue::{Given, Options};
 
 use crate::confirmation::Confirmation;
@@ -95,9 +95,13 @@ pub(crate) fn perform(data_dir: &Path, mut task: Task, settings: &ServerSettings
     let owner = act_as_owner(data_dir)?;
     let given = match &mut task {
         Task::Rescue(options) => given::open(&owner, options).map_err(|error| error.to_string())?,
-        Task::MoveAside(_) => Given(Vec::new()),
+        Task::MoveAside(_) | Task::ResetRootPassword => Given(Vec::new()),
     };
     let result = execute(&owner.dir, &task, given, |options| settings.for_rescue(&owner, options));
-    let (is_ok, text) = result.map_err(|error| error.to_string())?;
-    print_lines(text.lines()).map(|_| is_ok)
+    match result.map_err(|error| error.to_string())? {
+        Response::Done(text) => print_lines(text.lines()),
+        Response::Refused(text) | Response::NotServing(text) => {
+            print_lines(text.lines()).map(|_| false)
+        }
+    }
 }

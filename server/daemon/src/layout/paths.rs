@@ -103,7 +103,9 @@ pub(super) fn member_files(files: &Path) -> io::Result<Vec<PathBuf>> {
         // The server replaces some of its files through `NAME.tmp`.
         let target =
             if has_extension(path, "tmp") { path.with_extension("") } else { path.clone() };
-        data_dir::is_member_file(path) || servers_files.iter().any(|name| target.ends_with(name))
+        data_dir::is_member_file(path)
+            || path.ends_with(data_dir::SOCKET_FILE)
+            || servers_files.iter().any(|name| target.ends_with(name))
     });
     Ok(paths)
 }

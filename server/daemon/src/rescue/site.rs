@@ -26,7 +26,6 @@ use quorate_rescue::{
 };
 use tokio::time::timeout;
 
-use super::given;
 use super::local::{LocalServer, lock};
 use crate::bootstrap::client::Client;
 use crate::config::InitialCluster;
@@ -46,12 +45,12 @@ pub(super) struct ServerSite {
     server: Arc<LocalServer>,
     /// The URLs that have responded.
     known_urls: Rc<RefCell<BTreeSet<String>>>,
-    command: Option<Transport>,
+    command: Transport,
 }
 
 impl ServerSite {
-    pub(super) fn new(server: Arc<LocalServer>) -> Self {
-        Self { server, known_urls: Rc::default(), command: None }
+    pub(super) fn new(server: Arc<LocalServer>, command: Transport) -> Self {
+        Self { server, known_urls: Rc::default(), command }
     }
 
     pub(super) fn settings(&self, data_dir: String) -> Result<Settings, WriteError> {
@@ -155,12 +154,8 @@ impl Site for ServerSite {
         self.server.config.member.backup.as_ref().map(|backup| backup.location.open())
     }
 
-    fn command(&mut self) -> Result<Transport, WriteError> {
-        if self.command.is_none() {
-            let failed = |error| format!("cannot reach the command for its --from: {error}");
-            self.command = Some(given::connect(self.server.path()).map_err(failed)?);
-        }
-        Ok(self.command.clone().expect("it is connected"))
+    fn command(&mut self) -> Transport {
+        self.command.clone()
     }
 
     fn scratch(&mut self) -> Result<Journal<ScratchDisk>, LogError> {

@@ -170,7 +170,7 @@ impl Server<'_> {
             Record::save(&self.config);
             let restarts = Some(self.restarts.0.clone());
             let local = LocalServer::new((*self.config).clone(), tls.clone(), restarts);
-            self.requests.spawn(local.clone().serve_requests());
+            self.requests.spawn(local.clone().serve_commands());
             self.local = Some(local);
             self.warn_of_ignored_force(&contents);
         }

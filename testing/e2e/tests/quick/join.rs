@@ -6,7 +6,7 @@ use std::path::Path;
 
 use quorate_testkit::damage::copy_data;
 use quorate_testkit::{
-    Member, Output, Port, Process, Signal, cluster, http, program, run, server, wait_until,
+    Member, Output, Port, Signal, cluster, http, program, run, server, wait_until,
 };
 use serde_json::json;
 
@@ -187,13 +187,9 @@ fn an_interrupted_command_does_not_force_a_new_cluster() {
     survivor.process().wait_for_log("no leader yet");
     survivor.process().signal(Signal::STOP);
     let data = survivor.data_dir();
-    let mut force = program("quorate");
-    force.args(["util", "force-new-cluster", "--data-dir"]);
-    let mut command = Process::spawn(force.arg(&data));
-    wait_until("the request", || data.join("rescue").exists());
-    command.kill();
+    drop(std::os::unix::net::UnixStream::connect(data.join("command.socket")).unwrap());
     survivor.process().signal(Signal::CONT);
-    survivor.process().wait_for_log("the command was interrupted");
+    survivor.process().wait_for_log("cannot respond to a command");
     assert!(!data.join("fenced").exists());
     recover(survivor).success();
 }

@@ -50,8 +50,9 @@ fn start_unsynced() -> Member {
 fn assert_all_synced(member: &Member) {
     // Spares and checkpoints are created in the background. The marker for etcd is checked at each
     // start.
-    let has_data =
-        |name: &str| !name.ends_with(".spare") && !name.ends_with(".tmp") && name != "member";
+    let has_data = |name: &str| {
+        ![".spare", ".tmp", ".socket"].iter().any(|end| name.ends_with(end)) && name != "member"
+    };
     // List first: a checkpoint may be completed at any time, and gets its name after its sync.
     let files: Vec<_> = files(member).filter(|(name, _)| has_data(name)).collect();
     let synced = take_syncs(member);

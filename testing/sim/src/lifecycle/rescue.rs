@@ -200,9 +200,9 @@ impl quorate_rescue::Site for Rescuer {
         self.0.site.borrow().promise.as_ref()?.backup.clone().map(Ok)
     }
 
-    fn command(&mut self) -> Result<Transport, WriteError> {
+    fn command(&mut self) -> Transport {
         let given = Given(self.0.site.borrow().given.clone());
-        Ok(Rc::new(move |request| Ok(respond(&given, request.into(), true).into())))
+        Rc::new(move |request| Ok(respond(&given, request.into(), true).into()))
     }
 
     fn scratch(&mut self) -> Result<Journal<SimDisk>, LogError> {

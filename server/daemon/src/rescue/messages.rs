@@ -1,0 +1,51 @@
+//! What a command and the server that works for it send to each other.
+//!
+//! The command sends a [`Task`]. The server sends [`Message`]s until one has the result.
+
+use bytes::Bytes;
+use quorate_rescue::Options;
+use quorate_store::wire;
+
+/// What a command asks for.
+#[derive(Clone, Debug)]
+#[allow(clippy::large_enum_variant, reason = "a command has one task")]
+pub enum Task {
+    /// Plan a rescue, and perhaps carry it out.
+    Rescue(Options),
+    /// Move the member's files aside. With `true`, a running server may then create a cluster.
+    MoveAside(bool),
+    /// Set root's password from `--root-password-file`. It needs a running member.
+    ResetRootPassword,
+}
+
+/// The result of a task that has not failed. Each variant has the text for the operator.
+#[derive(Clone, Debug)]
+pub enum Response {
+    /// The task was carried out, or its plan can be.
+    Done(String),
+    /// The text explains why no cluster was created.
+    Refused(String),
+    /// The new cluster was written, but its member does not serve yet.
+    NotServing(String),
+}
+
+pub(super) enum Message {
+    Finished(Response),
+    Failed(String),
+    /// A [`quorate_rescue::Request`] to the sources in `--from`. The command replies.
+    Read(Bytes),
+}
+
+wire! {
+    enum Task {
+        1 => Rescue(options),
+        2 => MoveAside(may_create),
+        3 => ResetRootPassword,
+    } else "task of a command"
+}
+wire! {
+    enum Response { 1 => Done(text), 2 => Refused(text), 3 => NotServing(text), } else "result"
+}
+wire! {
+    enum Message { 1 => Finished(response), 2 => Failed(text), 3 => Read(request), } else "message"
+}
