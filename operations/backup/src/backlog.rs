@@ -2,7 +2,6 @@
 //!
 //! Followers keep a backlog, too, so that a new leader can continue the backup.
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -103,12 +102,12 @@ impl Backlog {
     }
 
     /// The term and command of an entry; `None` if it is no longer in the log.
-    pub(crate) fn read<'a>(&self, index: u64, log: &'a dyn Values) -> Option<(u64, Cow<'a, [u8]>)> {
+    pub fn read(&self, index: u64, log: &dyn Values) -> Option<(u64, Vec<u8>)> {
         // In this order, because the entry may get its location in between.
         let unsynced = self.lock().unsynced.get(&index).cloned();
         let (term, at) = self.get(index)?;
         if let Some(command) = unsynced {
-            return Some((term, command.to_vec().into()));
+            return Some((term, command.to_vec()));
         }
         let command = log.read(&at).ok();
         let command = command.filter(|command| Value::verifies(&at, command));
@@ -119,7 +118,7 @@ impl Backlog {
                 entries.first += 1;
             }
         }
-        Some((term, command?))
+        Some((term, command?.into_owned()))
     }
 
     fn lock(&self) -> MutexGuard<'_, Entries> {
@@ -129,6 +128,8 @@ impl Backlog {
 
 #[cfg(test)]
 mod tests {
+    use std::borrow::Cow;
+
     use super::*;
 
     fn add(backlog: &Backlog, indexes: impl Iterator<Item = u64>) {

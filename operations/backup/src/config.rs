@@ -13,7 +13,7 @@ pub const PROOF_DELAY: Duration = HEARTBEAT_INTERVAL.saturating_mul(2);
 /// The next check of the repository is due after this multiple of the time that the last one took.
 const CHECK_FACTOR: u32 = 200;
 
-/// The settings of a [`crate::BackupWriter`]. [`Default`] has the values of the server.
+/// The settings of [`crate::write_backup`]. [`Default`] has the values of the server.
 #[derive(Clone, Copy, Debug)]
 pub struct WriterConfig {
     /// Time between full copies.

@@ -10,196 +10,125 @@
 //! tried to list the copy, the parts are deleted first. Otherwise the copy is listed last, when
 //! there is space again: its parts could never expire while they keep the store full.
 
-use quorate_planted::{planted, test_assert};
-use quorate_store::ClusterTime;
+use quorate_planted::planted;
+use quorate_store::{ClusterTime, TimelineId};
 
 use crate::catalog::{FullCopy, LogChunk};
 use crate::copy::cluster_time_of;
 use crate::error::BackupError;
 use crate::job::Leftovers;
-use crate::object::{Exchange, FULL, LOG, PARTS, Request, StoreResult, if_readable, name};
-use crate::prefix::{add_prefix, strip_prefix};
-use quorate_store::TimelineId;
+use crate::object::{AsyncStore, FULL, LOG, PARTS, Request, if_readable, name};
+use crate::prefix::execute_in;
 
-/// One pass over the repository. If it fails, the next one deletes the rest.
+/// One pass over the folder of a timeline. If it fails, the next one deletes the rest.
 #[derive(Debug, Default)]
 pub struct Expiry {
-    state: ExpiryState,
-    /// No other timeline is touched: its cluster times mean something else.
-    timeline: TimelineId,
     /// The start of the retention period. `None`: only the leftovers are deleted.
-    oldest: Option<ClusterTime>,
+    pub(crate) oldest: Option<ClusterTime>,
     /// This process has not written the newest copy, which may be damaged. So it is not the base.
-    distrusts_newest: bool,
-    leftovers: Leftovers,
-    copies: Vec<FullCopy>,
-    /// Index, time and number of each part.
-    parts: Vec<[u64; 3]>,
-    /// Position of the base in `copies`.
-    base: Option<usize>,
-    /// The listing in flight is a second attempt.
-    is_relisting: bool,
-}
-
-#[derive(Clone, Copy, Debug, Default)]
-enum ExpiryState {
-    #[default]
-    Start,
-    ListCopies,
-    ListParts,
-    /// Reads the cluster time of the copy at this position.
-    GetFirstPart(usize),
-    /// These three have the log index of the base.
-    DeleteCopies(u64),
-    DeleteParts(u64),
-    ListLog(u64),
-    DeleteLog,
-    PutListing,
+    pub(crate) distrusts_newest: bool,
+    pub(crate) leftovers: Leftovers,
 }
 
 impl Expiry {
-    pub(crate) fn new(oldest: Option<ClusterTime>, leftovers: Leftovers) -> Self {
-        Self { oldest, leftovers, ..Self::default() }
-    }
-
-    pub(crate) fn distrust_newest(mut self, distrusts: bool) -> Self {
-        self.distrusts_newest = distrusts;
-        self
-    }
-
-    pub(crate) fn in_timeline(self, timeline: TimelineId) -> Self {
-        Self { timeline, ..self }
-    }
-
-    /// Takes the outcome of the previous request to the whole location; see [`Exchange`].
+    /// `store` is that of the whole location. No other timeline is touched: its cluster times mean
+    /// something else.
     ///
     /// # Errors
     /// [`BackupError::Store`].
-    pub fn step(&mut self, response: StoreResult) -> Result<Exchange<()>, BackupError> {
+    pub async fn run(
+        &self,
+        store: &mut impl AsyncStore,
+        timeline: TimelineId,
+    ) -> Result<(), BackupError> {
         if !self.leftovers.parts.is_empty() {
-            let parts = std::mem::take(&mut self.leftovers.parts);
-            return Ok(Exchange::Send(Request::Delete(parts)));
+            // Parts that cannot be deleted expire with the next copy.
+            let _ = store.execute(Request::Delete(self.leftovers.parts.clone())).await;
         }
-        let timeline = self.timeline;
-        Ok(match self.advance(strip_prefix(timeline, response))? {
-            Exchange::Send(request) => Exchange::Send(add_prefix(timeline, request)),
-            Exchange::Done(()) => {
-                self.state = ExpiryState::PutListing;
-                self.leftovers.listing.take().map_or(Exchange::Done(()), Exchange::Send)
-            }
-        })
-    }
-
-    fn advance(&mut self, response: StoreResult) -> Result<Exchange<()>, BackupError> {
-        let request;
-        (self.state, request) = match (self.state, response) {
-            (ExpiryState::GetFirstPart(position), response) => {
-                return self.examine_copy(position, response);
-            }
-            // Parts that could not be deleted expire with the next copy.
-            (ExpiryState::Start, _) if self.oldest.is_none() => return Ok(Exchange::Done(())),
-            (ExpiryState::Start, _) => (ExpiryState::ListCopies, Request::list(FULL, 0)),
-            (ExpiryState::PutListing, _) => return Ok(Exchange::Done(())),
-            (_, Err(error)) => return Err(error),
-            (ExpiryState::ListCopies, Ok(response)) => {
-                self.copies = FullCopy::listed(response);
-                (ExpiryState::ListParts, Request::list(PARTS, 0))
-            }
-            (ExpiryState::ListParts, Ok(response)) => {
-                self.parts = response.numbers(PARTS);
-                if let Some(request) = self.relist(PARTS, self.parts.is_empty()) {
-                    return Ok(Exchange::Send(request));
-                }
-                return Ok(self.get_copy(0));
-            }
-            (ExpiryState::DeleteCopies(base), _) => {
-                let parts = self.parts.iter().filter(|[index, ..]| self.is_expired(*index, base));
-                let names = parts.map(|numbers| name(PARTS, numbers)).collect();
-                (ExpiryState::DeleteParts(base), Request::Delete(names))
-            }
-            (ExpiryState::DeleteParts(base), _) => {
-                (ExpiryState::ListLog(base), Request::list(LOG, 0))
-            }
-            (ExpiryState::ListLog(base), Ok(response)) => {
-                let mut log = LogChunk::listed(response);
-                if let Some(request) = self.relist(LOG, log.is_empty()) {
-                    return Ok(Exchange::Send(request));
-                }
-                // The leader continues after the last chunk, even if a copy is newer.
-                log.pop();
-                log.retain(|chunk| chunk.end.index < base);
-                let names = log.iter().map(LogChunk::name).collect();
-                (ExpiryState::DeleteLog, Request::Delete(names))
-            }
-            (ExpiryState::DeleteLog, _) => return Ok(Exchange::Done(())),
-        };
-        Ok(Exchange::Send(request))
-    }
-
-    /// Repeats an empty listing from the oldest copy on. SeaweedFS 4.18 ends the listing of a
-    /// versioned bucket at a page of deleted objects, and those precede that copy.
-    fn relist(&mut self, folder: &str, is_empty: bool) -> Option<Request> {
-        self.is_relisting = is_empty && !self.is_relisting && !self.copies.is_empty();
-        self.is_relisting.then(|| Request::list(folder, self.copies[0].point.index))
-    }
-
-    /// Whether the parts with this log index are no longer needed. `base` is the index of the base.
-    fn is_expired(&self, index: u64, base: u64) -> bool {
-        if planted!(DeletesPartsOfLateCopy) {
-            let is_listed = self.copies.iter().any(|copy| copy.point.index == index);
-            if !is_listed && self.copies.iter().any(|copy| copy.point.index > index) {
-                return true;
-            }
+        if self.oldest.is_some() {
+            self.delete_expired(store, timeline).await?;
         }
-        index < base
+        if let Some(listing) = self.leftovers.listing.clone() {
+            // The schedule repeats it for as long as a copy is due.
+            let _ = store.execute(listing).await;
+        }
+        Ok(())
     }
 
-    /// Reads the age of the first complete copy from a position on.
-    fn get_copy(&mut self, from: usize) -> Exchange<()> {
-        let is_complete = |position: &usize| self.copies[*position].is_complete(&self.parts);
-        let mut candidates = (from..self.copies.len()).filter(is_complete);
+    async fn delete_expired(
+        &self,
+        store: &mut impl AsyncStore,
+        id: TimelineId,
+    ) -> Result<(), BackupError> {
+        let copies = FullCopy::listed(execute_in(store, id, Request::list(FULL, 0)).await?);
+        let mut parts = execute_in(store, id, Request::list(PARTS, 0)).await?.numbers(PARTS);
+        // SeaweedFS 4.18 ends the listing of a versioned bucket at a page of deleted objects, and
+        // those precede the oldest copy.
+        let Some(first_index) = copies.first().map(|copy| copy.point.index) else { return Ok(()) };
+        if parts.is_empty() {
+            parts = execute_in(store, id, Request::list(PARTS, first_index)).await?.numbers(PARTS);
+        }
+        let Some(base) = self.find_base(store, id, &copies, &parts).await? else { return Ok(()) };
+
+        // The copies go first, so that none is listed without its parts.
+        let expired_copies = copies.iter().take_while(|copy| **copy != base);
+        execute_in(store, id, Request::Delete(expired_copies.map(FullCopy::name).collect()))
+            .await?;
+        parts.retain(|[index, ..]| are_parts_expired(*index, &base, &copies));
+        let names = parts.iter().map(|numbers| name(PARTS, numbers));
+        execute_in(store, id, Request::Delete(names.collect())).await?;
+
+        let mut log = LogChunk::listed(execute_in(store, id, Request::list(LOG, 0)).await?);
+        if log.is_empty() {
+            log = LogChunk::listed(execute_in(store, id, Request::list(LOG, first_index)).await?);
+        }
+        // The leader continues after the last chunk, even if a copy is newer.
+        log.pop();
+        log.retain(|chunk| chunk.end.index < base.point.index);
+        execute_in(store, id, Request::Delete(log.iter().map(LogChunk::name).collect())).await?;
+        Ok(())
+    }
+
+    /// `parts` has the index, time and number of each part.
+    async fn find_base(
+        &self,
+        store: &mut impl AsyncStore,
+        id: TimelineId,
+        copies: &[FullCopy],
+        parts: &[[u64; 3]],
+    ) -> Result<Option<FullCopy>, BackupError> {
+        let mut candidates: Vec<_> = copies.iter().filter(|copy| copy.is_complete(parts)).collect();
         if self.distrusts_newest {
-            candidates.next_back();
+            candidates.pop();
         }
-        let Some(position) = candidates.next() else {
-            return self.delete_copies();
-        };
-        self.state = ExpiryState::GetFirstPart(position);
-        Exchange::Send(Request::Get(self.copies[position].part_name(0)))
-    }
-
-    fn examine_copy(
-        &mut self,
-        position: usize,
-        response: StoreResult,
-    ) -> Result<Exchange<()>, BackupError> {
-        // BACKUP-6: the time in the name of the copy is from a wall clock, so it is not used.
-        let name = self.copies[position].part_name(0);
-        let time = response.and_then(|response| cluster_time_of(&name, response.content(&name)?));
-        let Some(time) = if_readable(time)? else {
+        let mut base = None;
+        for copy in candidates {
+            // BACKUP-6: the time in the name of the copy is from a wall clock, so it is not used.
+            let name = copy.part_name(0);
+            let response = execute_in(store, id, Request::Get(name.clone())).await;
+            let time =
+                response.and_then(|response| cluster_time_of(&name, response.content(&name)?));
             // An unreadable copy cannot be the base.
-            return Ok(self.get_copy(position + 1));
-        };
-        if Some(time) <= self.oldest {
-            self.base = Some(position);
-            return Ok(self.get_copy(position + 1));
+            let Some(time) = if_readable(time)? else { continue };
+            if Some(time) > self.oldest {
+                if planted!(ExpiresBaseCopy) {
+                    base = Some(*copy);
+                }
+                break;
+            }
+            base = Some(*copy);
         }
-        // This copy is within the retention period, so the search for the base ends.
-        if planted!(ExpiresBaseCopy) {
-            self.base = Some(position);
-        }
-        Ok(self.delete_copies())
+        Ok(base)
     }
+}
 
-    /// The copies go first, so that none is listed without its parts.
-    fn delete_copies(&mut self) -> Exchange<()> {
-        let Some(base) = self.base else {
-            return Exchange::Done(());
-        };
-        assert!(self.oldest.is_some(), "BACKUP-5: without a retention period, no copy expires");
-        test_assert!(self.copies[base].is_complete(&self.parts), "BACKUP-5: the base is complete");
-        self.state = ExpiryState::DeleteCopies(self.copies[base].point.index);
-        let names = self.copies[..base].iter().map(FullCopy::name);
-        Exchange::Send(Request::Delete(names.collect()))
+/// Whether the parts with this log index are no longer needed.
+fn are_parts_expired(index: u64, base: &FullCopy, copies: &[FullCopy]) -> bool {
+    if planted!(DeletesPartsOfLateCopy) {
+        let is_listed = copies.iter().any(|copy| copy.point.index == index);
+        if !is_listed && copies.iter().any(|copy| copy.point.index > index) {
+            return true;
+        }
     }
+    index < base.point.index
 }

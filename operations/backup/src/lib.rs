@@ -1,10 +1,10 @@
 //! Continuous backups: full copies of the state, and the log entries between them, as objects in a
 //! directory or an object store.
 //!
-//! [`BackupWriter`] is the state machine that writes a backup; start reading at `writer.rs`.
+//! [`write_backup`] writes a backup, through the trait [`Host`]; start reading at `writer.rs`.
 //! [`restore()`] and [`verify()`] read one through the trait [`ObjectStore`], and block. This crate
 //! has no clocks, files, sockets or threads: `quorate_backup_io` has the real object stores,
-//! `quorate_node::backup` performs the writer's effects, and the simulator replaces both.
+//! `quorate_node::backup` is the real host, and the simulator replaces both.
 //!
 //! BACKUP-1: an object that is incomplete, modified or renamed is refused.
 //! BACKUP-2: a full copy is listed only after a trial restore has decoded all of it, and
@@ -28,10 +28,11 @@ mod catalog;
 mod clocks;
 mod config;
 mod copy;
-mod effect;
 mod error;
 mod expiry;
 mod gaps;
+mod heartbeat;
+mod host;
 mod job;
 mod key;
 mod limits;
@@ -50,6 +51,7 @@ mod resume;
 mod scan;
 mod schedule;
 mod search;
+mod session;
 mod sizes;
 mod status;
 mod survey;
@@ -66,29 +68,29 @@ pub use backlog::Backlog;
 pub use catalog::{Catalog, FullCopy, LogChunk};
 pub use config::{PROOF_DELAY, QUIET_PERIOD, WriterConfig};
 pub use copy::CopyUpload;
-pub use effect::{Effect, Input, LocationUse, MemberRole, MemberView};
 pub use error::BackupError;
 pub use expiry::Expiry;
 pub use gaps::{Gap, GapId};
+pub use host::{Event, Host, LocationUse, MemberRole, MemberView, Work};
 pub use job::BackupJob;
 pub use key::KeyFile;
 pub use limits::{MAX_TIMELINES, PAGE_NAMES, SizeLimit, is_plausible_name};
 pub use log::{LogEntries, Trailer};
-pub use object::{Exchange, FOLDERS, ObjectStore, Request, Response, StoreResult};
+pub use object::{AsyncStore, FOLDERS, ObjectStore, Request, Response, StoreResult};
 pub use observer::Download;
 pub use point::Point;
 pub use prefix::{prefix_of, timeline_of};
 pub use proof::{Evidence, Extent, ReplayEnd, UnknownTime, check_past, revision_at};
 pub use quorate_store::UnixMs;
 pub use record::Record;
-pub use repository::Repository;
+pub use repository::{Repository, run_blocking};
 pub use restore::{Restored, replay, restore, restore_keys};
 pub use status::{Progress, WriterStatus};
 pub use survey::restore_index;
 pub use target::RecoveryTarget;
 pub use timelines::{Folder, Timelines};
 pub use verify::{Verified, verify};
-pub use writer::BackupWriter;
+pub use writer::write_backup;
 
 /// The format version in each object. It covers the names and the contents of all of them.
 pub const FORMAT: u8 = 4;

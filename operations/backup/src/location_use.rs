@@ -8,12 +8,12 @@
 
 use quorate_store::TimelineId;
 
-use crate::effect::{LocationUse, MemberView};
+use crate::host::{LocationUse, MemberView};
 use crate::timelines::Timelines;
 
 impl LocationUse {
     /// What a member should record. `seen` is the timeline whose objects it has last found.
-    pub(crate) fn of(member: &MemberView<'_>, seen: Option<TimelineId>) -> Self {
+    pub(crate) fn of(member: &MemberView, seen: Option<TimelineId>) -> Self {
         let timeline = member.ancestry.timeline.as_ref().map(|timeline| timeline.id);
         if seen.is_some() && seen == timeline {
             return Self::Used(seen);

@@ -69,16 +69,11 @@ pub trait ObjectStore {
     }
 }
 
-/// The output of a state machine that has one request in flight at a time.
-///
-/// Its method `step` takes the outcome of the previous request, at first [`Response::Done`]. Each
-/// of its states is named after the request that is in flight.
-#[derive(Debug)]
-pub enum Exchange<T, R = Request> {
-    /// Execute this, and pass the outcome to the next step.
-    Send(R),
-    /// The state machine has finished, with this result.
-    Done(T),
+/// As [`ObjectStore`], for code that the simulator suspends at each request.
+#[expect(async_fn_in_trait, reason = "a reader or writer stays on one thread")]
+pub trait AsyncStore {
+    /// As [`ObjectStore::execute`].
+    async fn execute(&mut self, request: Request) -> StoreResult;
 }
 
 impl Request {

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use quorate_store::TimelineId;
 
 use crate::error::BackupError;
-use crate::object::{ObjectStore, Request, Response, StoreResult};
+use crate::object::{AsyncStore, ObjectStore, Request, Response, StoreResult};
 use crate::repository::Repository;
 
 /// The text that precedes the names of a timeline's objects in the location.
@@ -47,6 +47,15 @@ pub(crate) fn strip_prefix(id: TimelineId, response: StoreResult) -> StoreResult
         Err(BackupError::Corrupt(name, reason)) => Err(BackupError::Corrupt(strip(name), reason)),
         response => response,
     }
+}
+
+/// Executes a request to the folder of a timeline on the store of a whole location.
+pub(crate) async fn execute_in(
+    store: &mut impl AsyncStore,
+    id: TimelineId,
+    request: Request,
+) -> StoreResult {
+    strip_prefix(id, store.execute(add_prefix(id, request)).await)
 }
 
 impl Repository {

@@ -10,7 +10,7 @@
 //! write.
 //!
 //! FOLDER-4: while a cluster has a leader that reaches the store, its record changes within each
-//!     [`WriterConfig::heartbeat_interval`].
+//!     [`crate::WriterConfig::heartbeat_interval`].
 
 use std::time::Duration;
 
@@ -19,11 +19,9 @@ use quorate_store::codec::{DecodeError, Read, Wire};
 use quorate_store::{Timeline, wire};
 
 use crate::catalog::{FullCopy, UploadEnd};
-use crate::config::WriterConfig;
-use crate::effect::{MemberRole, MemberView};
 use crate::error::BackupError;
 use crate::limits::MAX_TIMELINES;
-use crate::object::{RECORD, Request, StoreResult};
+use crate::object::{RECORD, StoreResult};
 use crate::point::Point;
 use crate::repository::Repository;
 use crate::window::RestoreWindow;
@@ -50,9 +48,9 @@ pub struct Record {
     pub(crate) last_upload: Option<UploadEnd>,
     pub(crate) window: RestoreWindow,
     /// The leader's wall clock, in milliseconds; 0 if no leader has written the record.
-    wall_ms: u64,
+    pub(crate) wall_ms: u64,
     /// Its monotonic clock, so that the content differs even if the wall clock has stopped.
-    uptime_us: u64,
+    pub(crate) uptime_us: u64,
     /// This uploaded state was still the latest at its time. An idle cluster uploads no log, so
     /// nothing else tells it from one whose backup has failed (TIME-1).
     pub(crate) confirmed: Trailing<Point>,
@@ -76,18 +74,6 @@ wire! {
     struct Record { cluster_id, timeline, last_upload, window, wall_ms, uptime_us, confirmed }
 }
 wire! { struct UploadEnd { point, client_writes, epoch } }
-
-/// Decides when a leader writes the record.
-#[derive(Default)]
-pub(crate) struct Heartbeat {
-    due: Duration,
-    /// The number of clients' writes in the last one.
-    client_writes: u64,
-    /// See [`Record::confirmed`].
-    confirmed: Option<Point>,
-    /// Why the last one has failed.
-    error: Option<String>,
-}
 
 impl RecordObject {
     /// Interprets the response to a `Get` of the record with this name.
@@ -159,60 +145,5 @@ impl Repository {
     pub fn announce(&self, cluster_id: u64, timeline: Timeline) -> Result<(), BackupError> {
         let folder = self.timeline(timeline.id);
         folder.put(RECORD, Record { cluster_id, timeline, ..Record::default() }.to_bytes())
-    }
-}
-
-impl Heartbeat {
-    /// The request to the folder of `timeline`, if one is due.
-    pub(crate) fn request(
-        &mut self,
-        member: &MemberView<'_>,
-        timeline: &Timeline,
-        last_upload: Option<UploadEnd>,
-        window: RestoreWindow,
-    ) -> Option<Request> {
-        let client_writes = last_upload.map_or(0, |upload| upload.client_writes);
-        let is_due = member.role == MemberRole::Leader && member.now >= self.due;
-        if !is_due && client_writes <= self.client_writes {
-            return None;
-        }
-        self.client_writes = client_writes;
-        let record = Record {
-            cluster_id: member.cluster_id,
-            timeline: timeline.clone(),
-            last_upload,
-            window,
-            wall_ms: member.applied.time.0,
-            uptime_us: member.now.as_micros() as u64,
-            confirmed: Trailing(self.confirmed),
-        };
-        Some(Request::put(RECORD, record.to_bytes()))
-    }
-
-    /// Notes that the log is uploaded up to a state that was the latest at its time. Only a later
-    /// round records that, so a leader that was replaced meanwhile has had time to notice.
-    pub(crate) fn confirm(&mut self, point: Option<Point>) {
-        self.confirmed = self.confirmed.max(point);
-    }
-
-    /// Takes the outcome of that request. A failure must not stop the backup, because a store with
-    /// a retention policy may refuse to replace any object.
-    pub(crate) fn record(&mut self, response: &StoreResult, now: Duration, config: &WriterConfig) {
-        // The next one waits for a round, and perhaps for a check.
-        let margin = config.upload_interval * 3 / 2;
-        let pause = config.heartbeat_interval.saturating_sub(margin);
-        self.due = now + pause.max(config.upload_interval);
-        if let Err(error) = response
-            && self.error.is_none()
-        {
-            tracing::warn!(%error, "cannot write backup heartbeat");
-        }
-        self.error = response.as_ref().err().map(ToString::to_string);
-    }
-
-    /// The last failure, unless it may be the policy of an object store. It is the only sign that
-    /// an idle leader cannot write to its directory.
-    pub(crate) fn error(&self, config: &WriterConfig) -> Option<String> {
-        if config.is_directory { self.error.clone() } else { None }
     }
 }

@@ -3,33 +3,17 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 
 use crate::catalog::FullCopy;
 use crate::error::BackupError;
-use crate::object::{Exchange, FULL, ObjectStore, Request, Response, StoreResult};
+use crate::object::{AsyncStore, FULL, ObjectStore, Request, StoreResult};
 
 /// The objects of one backup. Its methods block, and must not be called from an async task.
 #[derive(Clone)]
 pub struct Repository(pub Rc<dyn ObjectStore>);
 
 impl Repository {
-    /// Executes the requests of a state machine until it is done.
-    ///
-    /// # Errors
-    /// Those of `step`.
-    pub fn run<T>(
-        &self,
-        mut step: impl FnMut(StoreResult) -> Result<Exchange<T>, BackupError>,
-    ) -> Result<T, BackupError> {
-        let mut response = Ok(Response::Done);
-        loop {
-            match step(response)? {
-                Exchange::Send(request) => response = self.0.execute(request),
-                Exchange::Done(result) => return Ok(result),
-            }
-        }
-    }
-
     /// Lists the full copies, the oldest first.
     ///
     /// # Errors
@@ -65,4 +49,18 @@ impl Repository {
     pub(crate) fn delete(&self, names: impl Iterator<Item = String>) -> Result<(), BackupError> {
         self.0.execute(Request::Delete(names.collect())).map(drop)
     }
+}
+
+impl AsyncStore for Repository {
+    async fn execute(&mut self, request: Request) -> StoreResult {
+        self.0.execute(request)
+    }
+}
+
+/// Runs async code whose store or host blocks, such as a [`Repository`].
+///
+/// # Panics
+/// If the future suspends.
+pub fn run_blocking<T>(future: impl Future<Output = T>) -> T {
+    future.now_or_never().expect("a call that blocks never suspends")
 }

@@ -7,282 +7,241 @@
 //! Anybody who can write to the location can write a name. So a scan takes revisions and counts
 //! only from a record, or from an object that it has read.
 
-use std::mem;
-
 use bytes::Bytes;
 use quorate_store::{Timeline, TimelineId};
 
 use crate::catalog::{FullCopy, LogChunk};
-use crate::effect::MemberView;
 use crate::error::BackupError;
+use crate::host::MemberView;
 use crate::limits::{MAX_TIMELINES, PAGE_NAMES, ROUTINE_BYTES};
 use crate::log::LogEntries;
 use crate::object::{
-    Exchange, FULL, LOG, PARTS, RECORD, Request, Response, StoreResult, if_readable,
+    AsyncStore, FULL, LOG, PARTS, RECORD, Request, Response, StoreResult, if_readable,
 };
 use crate::prefix::{add_prefix, prefix_of, strip_prefix, timeline_of};
 use crate::record::RecordObject;
-use crate::repository::Repository;
+use crate::repository::{Repository, run_blocking};
 use crate::timelines::{Folder, Timelines};
 
 /// The most full copies, and the most chunks, that are read to find a valid one.
 const MAX_READ_OBJECTS: usize = 8;
 
-/// One pass over a location. Its requests are to the whole location.
+/// One pass over a location.
 #[derive(Default)]
 pub(crate) struct Scan {
-    state: ScanState,
     /// The timeline that matters most. Once the folders are listed, `None` if it has none.
     own_id: Option<TimelineId>,
     /// In a member's routine scan: the index up to which it has its own log. No log is then listed
     /// further back than needed to find its end.
     applied_index: Option<u64>,
-    /// The timelines that are left to read.
-    pending: Vec<TimelineId>,
-    current: Folder,
-    /// Its last full copies that are left to read.
-    unread_copies: Vec<FullCopy>,
-    /// Its last chunks, as far as they are newer than its record and left to read.
-    unread_chunks: Vec<LogChunk>,
-    found: Vec<Folder>,
     /// Describes the first invalid object.
     invalid_object: Option<String>,
 }
 
-#[derive(Clone, Copy, Default)]
-enum ScanState {
-    #[default]
-    Start,
-    ListFolders,
-    GetRecord,
-    ListCopies,
-    ListLog,
-    GetChunk(LogChunk),
-    GetCopy(FullCopy),
-    ListParts,
-}
-
 impl Scan {
     /// The scan of a running member.
-    pub(crate) fn routine(member: &MemberView<'_>) -> Self {
+    pub(crate) fn routine(member: &MemberView) -> Self {
         Self {
             own_id: member.ancestry.timeline.as_ref().map(|timeline| timeline.id),
             applied_index: Some(member.applied.index),
-            ..Self::default()
+            invalid_object: None,
         }
     }
 
     /// # Errors
     /// [`BackupError::Store`], [`BackupError::Older`], [`BackupError::Newer`],
     /// [`BackupError::TooManyFolders`].
-    pub(crate) fn step(
-        &mut self,
-        response: StoreResult,
-    ) -> Result<Exchange<Timelines>, BackupError> {
-        if let Err(error @ BackupError::Corrupt(..)) = &response {
-            self.report(error);
-        }
-        let is_beside_own = self.own_id.is_some_and(|id| id != self.current.id());
-        let may_be_older = self.own_id != Some(self.current.id())
-            && self.current.record.is_none()
-            && matches!(self.state, ScanState::GetRecord | ScanState::GetCopy(_));
-        match self.advance(response) {
-            // The folder of an earlier build. Only a converting store shows it (BACKUP-15).
-            Err(BackupError::Older(_)) if may_be_older => {
-                self.current = Folder::default();
-                Ok(self.read_next())
-            }
-            // Anybody can write such an object, even without the key (BACKUP-17).
-            Err(BackupError::Older(name) | BackupError::Newer(name)) if is_beside_own => {
-                let reason = "it has a format that this version of Quorate does not read";
-                self.invalid_object.get_or_insert(format!("{name}: {reason}"));
-                self.current = Folder::default();
-                Ok(self.read_next())
-            }
-            step => step,
-        }
-    }
-
-    fn advance(&mut self, response: StoreResult) -> Result<Exchange<Timelines>, BackupError> {
-        let id = self.current.id();
-        let response = strip_prefix(id, response);
-        let request;
-        (self.state, request) = match self.state {
-            ScanState::Start => {
-                self.state = ScanState::ListFolders;
-                return Ok(Exchange::Send(Request::ListFolders(String::new())));
-            }
-            ScanState::ListFolders => {
-                let folders = match response {
-                    // The member decides whether it is new, or not mounted (BACKUP-19).
-                    Err(BackupError::NoDirectory(_)) if self.applied_index.is_some() => Vec::new(),
-                    response => response?.names(),
-                };
-                self.choose_folders(&folders)?;
-                return Ok(self.read_next());
-            }
-            ScanState::GetRecord => {
-                self.take_record(response)?;
-                (ScanState::ListCopies, Request::list_page(FULL, 0))
-            }
-            ScanState::ListCopies => self.take_copies(response?),
-            ScanState::ListLog => match self.take_log(response?) {
-                Some(request) => (ScanState::ListLog, request),
-                None => return Ok(self.get_newest_chunk()),
-            },
-            ScanState::GetChunk(chunk) => {
-                self.take_chunk(&chunk, response)?;
-                return Ok(self.get_newest_chunk());
-            }
-            ScanState::GetCopy(copy) => match self.take_object(response)? {
-                Some(_) => {
-                    self.current.verified = copy.point;
-                    self.list_log_after(copy)
+    pub(crate) async fn run(
+        mut self,
+        store: &mut impl AsyncStore,
+    ) -> Result<Timelines, BackupError> {
+        let mut folders = Vec::new();
+        for id in self.list_folders(store).await?.into_iter().rev() {
+            let is_beside_own = self.own_id.is_some_and(|own_id| own_id != id);
+            match self.read_folder(store, id).await {
+                // Anybody can write such an object, even without the key (BACKUP-17).
+                Err(BackupError::Older(name) | BackupError::Newer(name)) if is_beside_own => {
+                    let reason = "it has a format that this version of Quorate does not read";
+                    self.invalid_object.get_or_insert(format!("{name}: {reason}"));
                 }
-                None => self.get_newest_copy(),
-            },
-            ScanState::ListParts => {
-                self.current.has_only_parts = !response?.numbers::<3>(PARTS).is_empty();
-                return Ok(self.end_timeline());
+                folder => folders.extend(folder?),
             }
-        };
-        Ok(Exchange::Send(add_prefix(id, request)))
+        }
+        Ok(Timelines::new(folders, self.invalid_object))
     }
 
-    fn choose_folders(&mut self, folders: &[String]) -> Result<(), BackupError> {
-        self.pending.extend(folders.iter().filter_map(|folder| timeline_of(folder)));
-        self.own_id.take_if(|id| !self.pending.contains(id));
-        if self.pending.len() <= MAX_TIMELINES && folders.len() < PAGE_NAMES {
-            return Ok(());
-        }
-        let Some(own_id) = self.own_id else {
-            return Err(BackupError::TooManyFolders(MAX_TIMELINES));
+    async fn list_folders(
+        &mut self,
+        store: &mut impl AsyncStore,
+    ) -> Result<Vec<TimelineId>, BackupError> {
+        let names = match store.execute(Request::ListFolders(String::new())).await {
+            // The member decides whether it is new, or not mounted (BACKUP-19).
+            Err(BackupError::NoDirectory(_)) if self.applied_index.is_some() => Vec::new(),
+            response => response?.names(),
         };
+        let ids: Vec<_> = names.iter().filter_map(|name| timeline_of(name)).collect();
+        self.own_id.take_if(|id| !ids.contains(id));
+        if ids.len() <= MAX_TIMELINES && names.len() < PAGE_NAMES {
+            return Ok(ids);
+        }
+        let own_id = self.own_id.ok_or(BackupError::TooManyFolders(MAX_TIMELINES))?;
         // A cluster that has begun its timeline needs no other one to continue it (BACKUP-17).
         self.report(&BackupError::TooManyFolders(MAX_TIMELINES));
-        self.pending = vec![own_id];
-        Ok(())
+        Ok(vec![own_id])
+    }
+
+    /// Returns `None` for the folder of an earlier build. Only a converting store shows that
+    /// (BACKUP-15).
+    async fn read_folder(
+        &mut self,
+        store: &mut impl AsyncStore,
+        id: TimelineId,
+    ) -> Result<Option<Folder>, BackupError> {
+        let mut folder = Folder { timeline: Timeline::new(id), ..Folder::default() };
+        let copy_index = match self.read_record(store, &mut folder).await {
+            Ok(()) => self.find_newest_copy(store, &mut folder).await,
+            Err(error) => Err(error),
+        };
+        let may_be_older = self.own_id != Some(id) && folder.record.is_none();
+        if may_be_older && matches!(copy_index, Err(BackupError::Older(_))) {
+            return Ok(None);
+        }
+        let chunks = self.list_log(store, &mut folder, copy_index?).await?;
+        self.find_last_upload(store, &mut folder, &chunks).await?;
+        // A lagging copy of the location may have nothing else of a timeline. That only matters to
+        // a restore or a rescue.
+        if self.applied_index.is_none() && folder.record.is_none() && folder.last_index() == 0 {
+            let parts = self.execute(store, id, Request::list_page(PARTS, 0)).await?;
+            folder.has_only_parts = !parts.numbers::<3>(PARTS).is_empty();
+        }
+        Ok(Some(folder))
     }
 
     /// A record that cannot be read fails no scan: it may be another cluster's.
-    fn take_record(&mut self, response: StoreResult) -> Result<(), BackupError> {
+    async fn read_record(
+        &mut self,
+        store: &mut impl AsyncStore,
+        folder: &mut Folder,
+    ) -> Result<(), BackupError> {
+        let id = folder.id();
+        let response = self.execute(store, id, Request::Get(RECORD.into())).await;
         if let Err(BackupError::Key(reason)) = response {
-            self.current.key_error = Some(reason);
+            folder.key_error = Some(reason);
         }
-        let id = self.current.id();
         let name = prefix_of(id) + RECORD;
         let mut object = RecordObject::read(&name, response)?;
         if matches!(&object, RecordObject::Valid(record) if record.timeline.id != id) {
             object = RecordObject::undecodable(&name);
         }
-        let record = match object {
-            RecordObject::Valid(record) => *record,
-            RecordObject::Missing => return Ok(()),
+        match object {
+            RecordObject::Valid(record) => {
+                folder.timeline = record.timeline.clone();
+                folder.last_upload = record.last_upload;
+                folder.verified = record.last_upload.unwrap_or_default().point;
+                folder.record = Some(*record);
+            }
+            RecordObject::Missing => {}
             RecordObject::Damaged(damage) => {
-                if self.current.key_error.is_none() {
+                if folder.key_error.is_none() {
                     self.invalid_object.get_or_insert_with(|| damage.clone());
                 }
-                self.current.record_damage = Some(damage);
-                return Ok(());
+                folder.record_damage = Some(damage);
             }
-        };
-        self.current.timeline = record.timeline.clone();
-        self.current.last_upload = record.last_upload;
-        self.current.verified = record.last_upload.unwrap_or_default().point;
-        self.current.record = Some(record);
+        }
         Ok(())
     }
 
-    fn take_copies(&mut self, page: Response) -> (ScanState, Request) {
-        let rest = next_page(FULL, &page);
-        self.unread_copies.extend(FullCopy::listed(page));
-        self.unread_copies.drain(..self.unread_copies.len().saturating_sub(MAX_READ_OBJECTS));
-        if let Some(request) = rest {
-            return (ScanState::ListCopies, request);
+    /// Returns its log index, or 0. That decides where the log is listed, so a copy beyond the
+    /// record must be valid.
+    async fn find_newest_copy(
+        &mut self,
+        store: &mut impl AsyncStore,
+        folder: &mut Folder,
+    ) -> Result<u64, BackupError> {
+        let mut copies = Vec::new();
+        let mut next_request = Some(Request::list_page(FULL, 0));
+        while let Some(request) = next_request {
+            let page = self.execute(store, folder.id(), request).await?;
+            next_request = next_page(FULL, &page);
+            copies.extend(FullCopy::listed(page));
+            copies.drain(..copies.len().saturating_sub(MAX_READ_OBJECTS));
         }
         // If none is valid, a restore of this one says why.
-        self.current.tail.copies.extend(self.unread_copies.last());
-        self.get_newest_copy()
-    }
-
-    /// The name of a copy decides where the log is listed, so one beyond the record must be valid.
-    fn get_newest_copy(&mut self) -> (ScanState, Request) {
-        match self.unread_copies.pop() {
-            Some(copy) if copy.point.index <= self.current.verified.index => {
-                self.list_log_after(copy)
+        folder.tail.copies.extend(copies.last());
+        for copy in copies.into_iter().rev() {
+            if copy.point.index > folder.verified.index {
+                if self.read_object(store, folder, Request::Get(copy.name())).await?.is_none() {
+                    continue;
+                }
+                folder.verified = copy.point;
             }
-            Some(copy) => (ScanState::GetCopy(copy), Request::Get(copy.name())),
-            None => self.list_log(0),
+            folder.tail.copies = vec![copy];
+            return Ok(copy.point.index);
         }
+        Ok(0)
     }
 
-    fn list_log_after(&mut self, copy: FullCopy) -> (ScanState, Request) {
-        self.current.tail.copies = vec![copy];
-        self.list_log(copy.point.index)
-    }
-
-    fn list_log(&self, mut first: u64) -> (ScanState, Request) {
+    /// Returns the last chunks whose names claim a later upload than the record.
+    async fn list_log(
+        &mut self,
+        store: &mut impl AsyncStore,
+        folder: &mut Folder,
+        mut first: u64,
+    ) -> Result<Vec<LogChunk>, BackupError> {
         if let Some(applied_index) = self.applied_index {
-            first = first.max(self.current.verified.index);
+            first = first.max(folder.verified.index);
             // The leader lists its own log afterwards.
-            if self.own_id == Some(self.current.id()) {
+            if self.own_id == Some(folder.id()) {
                 first = first.max(applied_index);
             }
         }
-        (ScanState::ListLog, Request::list_page(LOG, first))
-    }
-
-    /// Returns the request for the next page, if there is one.
-    fn take_log(&mut self, page: Response) -> Option<Request> {
-        let rest = next_page(LOG, &page);
-        let chunks = LogChunk::listed(page);
-        let recorded_index = self.current.last_upload.map_or(0, |upload| upload.point.index);
-        self.unread_chunks.extend(chunks.iter().filter(|chunk| chunk.end.index > recorded_index));
-        self.unread_chunks.drain(..self.unread_chunks.len().saturating_sub(MAX_READ_OBJECTS));
-        self.current.tail.log.extend(chunks);
-        self.current.tail.summarize();
-        rest
-    }
-
-    /// Reads a chunk whose name claims a later upload than the record.
-    fn get_newest_chunk(&mut self) -> Exchange<Timelines> {
-        let Some(chunk) = self.unread_chunks.pop() else {
-            return self.list_parts();
-        };
-        self.state = ScanState::GetChunk(chunk);
-        let request = Request::GetAtMost(chunk.name(), ROUTINE_BYTES);
-        Exchange::Send(add_prefix(self.current.id(), request))
-    }
-
-    /// A lagging copy of the location may have nothing else of a timeline. That only matters to a
-    /// restore or a rescue.
-    fn list_parts(&mut self) -> Exchange<Timelines> {
-        let is_routine = self.applied_index.is_some();
-        if is_routine || self.current.record.is_some() || self.current.last_index() > 0 {
-            return self.end_timeline();
+        let recorded_index = folder.last_upload.map_or(0, |upload| upload.point.index);
+        let mut later_chunks = Vec::new();
+        let mut next_request = Some(Request::list_page(LOG, first));
+        while let Some(request) = next_request {
+            let page = self.execute(store, folder.id(), request).await?;
+            next_request = next_page(LOG, &page);
+            let chunks = LogChunk::listed(page);
+            later_chunks.extend(chunks.iter().filter(|chunk| chunk.end.index > recorded_index));
+            later_chunks.drain(..later_chunks.len().saturating_sub(MAX_READ_OBJECTS));
+            folder.tail.log.extend(chunks);
+            folder.tail.summarize();
         }
-        self.state = ScanState::ListParts;
-        Exchange::Send(add_prefix(self.current.id(), Request::list_page(PARTS, 0)))
+        Ok(later_chunks)
     }
 
-    fn take_chunk(&mut self, chunk: &LogChunk, response: StoreResult) -> Result<(), BackupError> {
-        let Some(content) = self.take_object(response)? else { return Ok(()) };
-        let Ok(entries) = LogEntries::decode(chunk, content) else { return Ok(()) };
-        self.current.verified = self.current.verified.max(chunk.end);
-        if let Some(end) = entries.upload_end(chunk) {
-            self.current.last_upload = Some(end);
-            self.unread_chunks.clear();
+    async fn find_last_upload(
+        &mut self,
+        store: &mut impl AsyncStore,
+        folder: &mut Folder,
+        chunks: &[LogChunk],
+    ) -> Result<(), BackupError> {
+        for chunk in chunks.iter().rev() {
+            let request = Request::GetAtMost(chunk.name(), ROUTINE_BYTES);
+            let Some(content) = self.read_object(store, folder, request).await? else { continue };
+            let Ok(entries) = LogEntries::decode(chunk, content) else { continue };
+            folder.verified = folder.verified.max(chunk.end);
+            if let Some(end) = entries.upload_end(chunk) {
+                folder.last_upload = Some(end);
+                break;
+            }
         }
         Ok(())
     }
 
     /// The content of an object, if it is valid.
-    fn take_object(&mut self, response: StoreResult) -> Result<Option<Bytes>, BackupError> {
+    async fn read_object(
+        &mut self,
+        store: &mut impl AsyncStore,
+        folder: &mut Folder,
+        request: Request,
+    ) -> Result<Option<Bytes>, BackupError> {
+        let response = self.execute(store, folder.id(), request).await;
         if let Err(BackupError::Key(reason)) = response
-            && self.current.record.is_none()
-            && self.own_id != Some(self.current.id())
+            && folder.record.is_none()
+            && self.own_id != Some(folder.id())
         {
-            self.current.key_error = Some(reason);
+            folder.key_error = Some(reason);
         }
         // Only a restore of this timeline must fail (BACKUP-17).
         if let Err(BackupError::Unconvertible(_)) = response {
@@ -291,27 +250,21 @@ impl Scan {
         Ok(if_readable(response)?.and_then(Response::object))
     }
 
+    async fn execute(
+        &mut self,
+        store: &mut impl AsyncStore,
+        id: TimelineId,
+        request: Request,
+    ) -> StoreResult {
+        let response = store.execute(add_prefix(id, request)).await;
+        if let Err(error @ BackupError::Corrupt(..)) = &response {
+            self.report(error);
+        }
+        strip_prefix(id, response)
+    }
+
     fn report(&mut self, error: &BackupError) {
         self.invalid_object.get_or_insert_with(|| error.to_string());
-    }
-
-    fn end_timeline(&mut self) -> Exchange<Timelines> {
-        self.found.push(mem::take(&mut self.current));
-        self.read_next()
-    }
-
-    fn read_next(&mut self) -> Exchange<Timelines> {
-        let Some(id) = self.pending.pop() else {
-            return Exchange::Done(Timelines::new(
-                mem::take(&mut self.found),
-                self.invalid_object.take(),
-            ));
-        };
-        self.current.timeline = Timeline::new(id);
-        self.unread_copies.clear();
-        self.unread_chunks.clear();
-        self.state = ScanState::GetRecord;
-        Exchange::Send(add_prefix(id, Request::Get(RECORD.into())))
     }
 }
 
@@ -331,8 +284,7 @@ impl Repository {
     /// # Errors
     /// As [`Self::timelines`].
     pub fn timelines_for(&self, own_id: Option<TimelineId>) -> Result<Timelines, BackupError> {
-        let mut scan = Scan { own_id, ..Scan::default() };
-        self.run(|response| scan.step(response))
+        run_blocking(Scan { own_id, ..Scan::default() }.run(&mut self.clone()))
     }
 }
 

@@ -154,8 +154,8 @@ impl Schedule {
         });
         let leftovers = self.leftovers.clone();
         self.leftovers.parts.clear();
-        let is_inherited = self.newest.as_ref().is_none_or(|known| known.is_inherited);
-        Expiry::new(oldest, leftovers).distrust_newest(is_inherited)
+        let distrusts_newest = self.newest.as_ref().is_none_or(|known| known.is_inherited);
+        Expiry { oldest, distrusts_newest, leftovers }
     }
 
     /// Forgets the current folder, because a copy of the cluster has written to it. No full copy of

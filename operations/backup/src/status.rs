@@ -7,7 +7,6 @@ use quorate_store::UnixMs;
 use crate::gaps::Gap;
 use crate::point::Point;
 use crate::sizes::Sizes;
-use crate::upload::Upload;
 
 /// A round that takes longer is reported as a failure.
 const STALL_TIMEOUT: Duration = Duration::from_secs(15);
@@ -32,6 +31,14 @@ pub struct Progress {
     /// See [`WriterStatus::invalid_object`].
     pub(crate) invalid_object: Option<String>,
     pub(crate) sizes: Sizes,
+}
+
+/// An upload of all entries that were applied when it began.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Upload {
+    pub(crate) end: Point,
+    /// `end.time` by the monotonic clock.
+    pub(crate) began: Duration,
 }
 
 /// Whether a leader has found that its backup can be restored, and has searched it for gaps.

@@ -11,16 +11,17 @@
 use std::time::Duration;
 
 use quorate_planted::planted;
+use quorate_store::TimelineId;
 
 use crate::config::{MISSED_HEARTBEATS, WriterConfig};
-use crate::effect::{Effect, LocationUse, MemberView};
 use crate::error::BackupError;
-use crate::object::{Exchange, Request, Response, StoreResult};
-use crate::prefix::add_prefix;
+use crate::host::{Host, LocationUse, MemberRole, MemberView};
+use crate::object::{AsyncStore, Request, StoreResult};
+use crate::prefix::execute_in;
 use crate::record::Record;
 use crate::scan::Scan;
+use crate::session::Session;
 use crate::timelines::Timelines;
-use quorate_store::TimelineId;
 
 const PROBE: &str = "probe";
 /// The probe is repeated after this multiple of the longest pause between two checks.
@@ -30,8 +31,6 @@ const PROBE_FACTOR: u32 = 6;
 #[derive(Default)]
 pub(crate) struct TakeoverCheck {
     config: WriterConfig,
-    phase: Phase,
-    began: Duration,
     /// `None` before the first check.
     due: Option<Duration>,
     next_probe: Duration,
@@ -49,22 +48,17 @@ pub(crate) struct TakeoverCheck {
     pub(crate) seen_timeline: Option<TimelineId>,
 }
 
-#[derive(Default)]
-enum Phase {
-    #[default]
-    Idle,
-    Scanning(Box<Scan>),
-    PuttingProbe(TimelineId),
-    DeletingProbe,
-    CheckingKey,
-}
+/// Fails once the member leads: a new leader does not wait for the rest of its check.
+struct WhileFollowing<'a, H>(&'a mut Session<H>);
 
-/// The outcome of a step.
-enum Step {
-    Send(Request),
-    Passed,
-    /// The leader may just not have written yet.
-    Undecided,
+impl<H: Host> AsyncStore for WhileFollowing<'_, H> {
+    async fn execute(&mut self, request: Request) -> StoreResult {
+        let response = self.0.execute(request).await;
+        if self.0.member.role == MemberRole::Leader {
+            return Err(BackupError::Abandoned);
+        }
+        response
+    }
 }
 
 impl TakeoverCheck {
@@ -77,84 +71,74 @@ impl TakeoverCheck {
         self.error.as_deref().or(self.key_file_error.as_deref())
     }
 
-    /// Begins a check if one is due, and returns its first effect.
-    pub(crate) fn begin(&mut self, member: &MemberView<'_>) -> Option<Effect> {
+    pub(crate) fn is_due(&mut self, member: &MemberView) -> bool {
         if !member.has_leader {
             self.unseen_since = None;
         }
         // Without a leader, further checks would learn nothing new.
-        if self.due.is_some_and(|due| member.now < due || !member.has_leader) {
-            return None;
-        }
-        self.began = member.now;
-        self.phase = Phase::Scanning(Box::new(Scan::routine(member)));
-        self.step(Ok(Response::Done), member)
+        self.due.is_none_or(|due| member.now >= due && member.has_leader)
     }
 
-    /// Takes the outcome of an effect, and returns the next one; `None` at the end of the check.
-    pub(crate) fn step(
-        &mut self,
-        response: StoreResult,
-        member: &MemberView<'_>,
-    ) -> Option<Effect> {
-        if matches!(self.phase, Phase::CheckingKey) {
-            self.key_file_error = response.err().map(|error| error.to_string());
-            self.phase = Phase::Idle;
-            return None;
+    pub(crate) async fn run(&mut self, session: &mut Session<impl Host>) {
+        let began = session.member.now;
+        let has_passed = self.check_location(&mut WhileFollowing(session)).await;
+        if session.member.role == MemberRole::Leader {
+            return;
         }
-        let pause = match self.advance(response, member) {
-            Ok(Step::Send(request)) => return Some(Effect::Store(request)),
-            Ok(Step::Passed) => {
+        let now = session.member.now;
+        let pause = match has_passed {
+            Ok(true) => {
                 self.has_store_failed = false;
                 self.error = None;
-                self.config.check_pause(member.now - self.began).max(self.config.heartbeat_interval)
+                self.config.check_pause(now - began).max(self.config.heartbeat_interval)
             }
-            Ok(Step::Undecided) => self.retry_pause(),
+            Ok(false) => self.retry_pause(),
             Err(error) => {
                 self.fail(&error);
                 self.retry_pause()
             }
         };
-        self.phase = Phase::CheckingKey;
-        self.due = Some(member.now + pause);
-        Some(Effect::CheckKey)
+        self.due = Some(now + pause);
+        let key_check = session.call(async |host| host.check_key().await).await;
+        self.key_file_error = key_check.err().map(|error| error.to_string());
     }
 
-    fn advance(
+    /// Returns false if the leader may just not have written yet.
+    async fn check_location(
         &mut self,
-        response: StoreResult,
-        member: &MemberView<'_>,
-    ) -> Result<Step, BackupError> {
-        match &mut self.phase {
-            Phase::Idle | Phase::CheckingKey => unreachable!("no request is in flight"),
-            Phase::Scanning(scan) => match scan.step(response)? {
-                Exchange::Send(request) => Ok(Step::Send(request)),
-                Exchange::Done(timelines) => self.end_scan(&timelines, member),
-            },
-            &mut Phase::PuttingProbe(timeline) => {
-                response?;
-                self.phase = Phase::DeletingProbe;
-                Ok(Step::Send(add_prefix(timeline, Request::Delete(vec![PROBE.into()]))))
-            }
-            Phase::DeletingProbe => {
-                // Otherwise a leader needs no permission to delete.
-                if self.config.retention.is_some() {
-                    response?;
-                }
-                self.next_probe = member.now + self.config.check_interval.1 * PROBE_FACTOR;
-                Ok(Step::Passed)
-            }
+        store: &mut WhileFollowing<'_, impl Host>,
+    ) -> Result<bool, BackupError> {
+        let timelines = Scan::routine(&store.0.member).run(store).await?;
+        if planted!(FollowerIgnoresKey) {
+            return Ok(true);
         }
+        let now = store.0.member.now;
+        let Some(id) = self.find_leader(&timelines, &store.0.member)? else {
+            let since = *self.unseen_since.get_or_insert(now);
+            if now - since > self.config.heartbeat_interval * MISSED_HEARTBEATS {
+                return Err(BackupError::NotShared);
+            }
+            return Ok(false);
+        };
+        self.unseen_since = None;
+        if self.has_seen_heartbeat && now >= self.next_probe {
+            execute_in(store, id, Request::put(PROBE, Vec::new())).await?;
+            let deletion = execute_in(store, id, Request::Delete(vec![PROBE.into()])).await;
+            // Otherwise a leader needs no permission to delete.
+            if self.config.retention.is_some() {
+                deletion?;
+            }
+            self.next_probe = store.0.member.now + self.config.check_interval.1 * PROBE_FACTOR;
+        }
+        Ok(true)
     }
 
-    fn end_scan(
+    /// The cluster's timeline, if the scan shows that its leader writes to this location.
+    fn find_leader(
         &mut self,
         timelines: &Timelines,
-        member: &MemberView<'_>,
-    ) -> Result<Step, BackupError> {
-        if planted!(FollowerIgnoresKey) {
-            return Ok(Step::Passed);
-        }
+        member: &MemberView,
+    ) -> Result<Option<TimelineId>, BackupError> {
         let timeline = member.ancestry.timeline.as_ref();
         let Some(folder) = timeline.and_then(|timeline| timelines.get(timeline.id)) else {
             // It has seen the folder before, so the leader is not just late (BACKUP-19).
@@ -164,7 +148,7 @@ impl TakeoverCheck {
             {
                 return Err(BackupError::NoFolder(id));
             }
-            return self.miss_leader(member);
+            return Ok(None);
         };
         if !folder.is_empty() {
             self.seen_timeline = Some(folder.id());
@@ -177,23 +161,7 @@ impl TakeoverCheck {
         self.has_seen_heartbeat |= has_changed;
         // A directory may be a copy on a local disk. But an object store may refuse to replace the
         // record.
-        if self.config.is_directory && !has_changed {
-            return self.miss_leader(member);
-        }
-        self.unseen_since = None;
-        if !self.has_seen_heartbeat || member.now < self.next_probe {
-            return Ok(Step::Passed);
-        }
-        self.phase = Phase::PuttingProbe(folder.id());
-        Ok(Step::Send(add_prefix(folder.id(), Request::put(PROBE, Vec::new()))))
-    }
-
-    fn miss_leader(&mut self, member: &MemberView<'_>) -> Result<Step, BackupError> {
-        let since = *self.unseen_since.get_or_insert(member.now);
-        if member.now - since > self.config.heartbeat_interval * MISSED_HEARTBEATS {
-            return Err(BackupError::NotShared);
-        }
-        Ok(Step::Undecided)
+        Ok((has_changed || !self.config.is_directory).then_some(folder.id()))
     }
 
     /// A single failure of the store is not reported: the leader would simply retry, too.

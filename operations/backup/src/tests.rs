@@ -18,11 +18,12 @@ use quorate_store::{
 use super::RecoveryTarget::{Latest, Revision, Time};
 use super::*;
 use crate::log::{LogEntries, Trailer};
-use crate::resume::TailListing;
+use crate::resume::Tail;
 
 mod clocks;
 mod encodings;
 mod gaps;
+mod host;
 mod limits;
 mod location_use;
 mod members;
@@ -239,14 +240,12 @@ impl Source {
     }
 
     fn expire(&self, oldest: u64) {
-        let mut expiry =
-            Expiry::new(Some(ClusterTime(oldest)), Default::default()).in_timeline(FIRST);
-        self.location.run(|response| expiry.step(response)).unwrap();
+        let expiry = Expiry { oldest: Some(ClusterTime(oldest)), ..Expiry::default() };
+        run_blocking(expiry.run(&mut self.location.clone(), FIRST)).unwrap();
     }
 
     fn newest(&self) -> Catalog {
-        let mut listing = TailListing::default();
-        self.repository.run(|response| listing.step(response)).unwrap().catalog
+        run_blocking(Tail::list(&mut self.repository.clone(), 0, false)).unwrap().catalog
     }
 }
 
@@ -400,9 +399,9 @@ fn backup_5_expiry_keeps_the_copy_before_the_period() {
     source.expire(249);
     assert_eq!(counts(), [2, 4, 4]);
     assert_eq!(source.revision_at(Time(UnixMs(249))), Some(24));
-    let mut inherited = Expiry::new(Some(ClusterTime(u64::MAX)), Default::default());
-    inherited = inherited.distrust_newest(true).in_timeline(FIRST);
-    source.location.run(|response| inherited.step(response)).unwrap();
+    let oldest = Some(ClusterTime(u64::MAX));
+    let inherited = Expiry { oldest, distrusts_newest: true, ..Expiry::default() };
+    run_blocking(inherited.run(&mut source.location.clone(), FIRST)).unwrap();
     assert_eq!(counts(), [2, 4, 4], "the newest copy may be damaged");
     source.expire(u64::MAX);
     assert_eq!(counts(), [1, 2, 2]);

@@ -1,15 +1,8 @@
 //! Steps 1 and 2 of a round: checks the repository if that is due, and uploads the new entries.
 //!
-//! ```text
-//! after a failure, or when a check is due                                otherwise
-//!    |                                                                       |
-//! Scanning --> Listing --> CatchingUp --> Comparing ---------------------> Uploading
-//!    ^                                        |                              |  |
-//!    +--------- Branching <-- Searching <-----+ the folder has a fork      Heartbeat
-//! ```
-//!
-//! In a new directory, `CreatingFolder` follows `Scanning`. Otherwise a check needs no successful
-//! write to the store (BACKUP-13).
+//! A check scans the location, lists the end of the cluster's folder, catches up with the cluster,
+//! and compares the two logs. Except in a new directory, it needs no successful write to the store
+//! (BACKUP-13).
 //!
 //! A branch is a command, so a leader that cannot commit writes no new folder, and every later
 //! leader continues the same one (FOLDER-3).
@@ -22,26 +15,25 @@ use quorate_store::{MemberChange, Timeline, TimelineId, UnixMs};
 
 use crate::catalog::{LogChunk, UploadEnd};
 use crate::config::WriterConfig;
-use crate::effect::{Effect, MemberRole, MemberView};
 use crate::error::BackupError;
 use crate::gaps::{Coverage, missing_entries};
+use crate::heartbeat::Heartbeat;
+use crate::host::{Host, MemberRole, MemberView};
 use crate::limits::MAX_CHUNK_ENTRIES;
 use crate::log::{LogEntries, Trailer};
-use crate::object::{Exchange, Request, Response, StoreResult};
 use crate::point::Point;
-use crate::prefix::{add_prefix, strip_prefix};
-use crate::record::Heartbeat;
-use crate::resume::{BranchSearch, Comparison, Resumption, Tail, TailListing};
+use crate::prefix::execute_in;
+use crate::resume::{OwnFolder, Resumption, Tail};
 use crate::scan::Scan;
+use crate::session::Session;
 use crate::sizes::Sizes;
-use crate::timelines::Timelines;
+use crate::status::Upload;
 use crate::window::RestoreWindow;
 
 /// Uploads the log.
 #[derive(Default)]
 pub(crate) struct Uploader {
     config: WriterConfig,
-    phase: Phase,
     /// The cluster's timeline when the last check began.
     timeline: Timeline,
     /// `None` until a check has succeeded.
@@ -53,8 +45,6 @@ pub(crate) struct Uploader {
     window: RestoreWindow,
     /// This process has written to the location.
     has_uploaded: bool,
-    /// The cluster leaves its folder, and the writer has not learned of that yet.
-    has_forked: bool,
     /// Describes an open timeline of the location that is not this cluster's.
     pub(crate) other_timeline: Option<String>,
     /// Describes an invalid object that the last check has skipped.
@@ -68,9 +58,6 @@ pub(crate) struct Uploader {
     pub(crate) heartbeat: Heartbeat,
     /// Whether the last check has shown that the folder has this cluster's log.
     has_passed_check: bool,
-    /// The last scan has found no valid record in that folder.
-    lacks_record: bool,
-    check_began: Duration,
     next_check: Duration,
     /// Later writes may not be restorable from full copies up to this log index.
     damaged_index: u64,
@@ -79,35 +66,10 @@ pub(crate) struct Uploader {
 
 /// What the uploader knows about the repository.
 struct UploadPosition {
-    /// The end of the uploaded log, including the chunk in flight.
+    /// The end of the uploaded log.
     end: Point,
     /// The newest full copy, if the log leads from it to `end`.
     copy: Option<Point>,
-}
-
-/// An upload of all entries that were applied when it began.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Upload {
-    pub(crate) end: Point,
-    trailer: Trailer,
-    /// `end.time` by the monotonic clock.
-    pub(crate) began: Duration,
-}
-
-#[derive(Default)]
-enum Phase {
-    #[default]
-    Idle,
-    Scanning(Box<Scan>),
-    CreatingFolder,
-    Listing(TailListing),
-    CatchingUp(Tail),
-    Comparing(Box<Comparison>),
-    Searching(BranchSearch),
-    Branching,
-    /// With the end of the upload, if its last chunk is in flight.
-    Uploading(Upload, Option<UploadEnd>),
-    Heartbeat(Upload),
 }
 
 impl Uploader {
@@ -128,11 +90,6 @@ impl Uploader {
     /// The timeline that this cluster writes, if it [`Self::has_passed_check`].
     pub(crate) fn timeline(&self) -> TimelineId {
         self.timeline.id
-    }
-
-    /// Whether the cluster has left its folder, or found a fork there, since the last call.
-    pub(crate) fn take_fork(&mut self) -> bool {
-        mem::take(&mut self.has_forked)
     }
 
     /// Stops counting on the full copies up to a log index, so that a new one is taken.
@@ -157,204 +114,77 @@ impl Uploader {
         self.position.is_some()
     }
 
-    /// Makes the next round start from scratch. Must be called after an error.
+    /// Makes the next round start from scratch.
     pub(crate) fn forget_position(&mut self) {
-        self.phase = Phase::Idle;
         self.position = None;
     }
 
-    /// Advances the current round, or begins one.
-    pub(crate) fn step(
-        &mut self,
-        response: StoreResult,
-        member: &MemberView<'_>,
-    ) -> Result<Exchange<Upload, Effect>, BackupError> {
-        let is_scanning = matches!(self.phase, Phase::Scanning(_));
-        if !is_scanning && let Err(error @ BackupError::Corrupt(..)) = &response {
-            self.invalid_object = Some(error.to_string());
-        }
-        let response =
-            if is_scanning { response } else { strip_prefix(self.timeline.id, response) };
-        self.phase = match &mut self.phase {
-            Phase::Idle => self.first_phase(member)?,
-            Phase::Scanning(scan) => match scan.step(response)? {
-                Exchange::Send(request) => return Ok(Exchange::Send(Effect::Store(request))),
-                Exchange::Done(timelines) => return self.end_scan(&timelines, member),
-            },
-            Phase::CreatingFolder => {
-                response?;
-                self.begin_listing()
-            }
-            Phase::Listing(listing) => match listing.step(response)? {
-                Exchange::Send(request) => return self.send(request),
-                Exchange::Done(tail) => return self.catch_up(tail, member),
-            },
-            Phase::CatchingUp(tail) => {
-                response?;
-                let comparison = Comparison::new(mem::take(tail), member.applied, self.last_upload);
-                Phase::Comparing(Box::new(comparison))
-            }
-            Phase::Comparing(comparison) => match comparison.step(response, member)? {
-                Exchange::Send(request) => return self.send(request),
-                Exchange::Done(resumption) => {
-                    let tail = mem::take(&mut comparison.tail);
-                    if let Some(index) = comparison.corrupt_index {
-                        self.note_damage(index, member.applied.time);
-                    }
-                    self.end_comparison(&tail, resumption, member)?
-                }
-            },
-            Phase::Searching(search) => match search.step(response, member)? {
-                Exchange::Send(request) => return self.send(request),
-                Exchange::Done(common) => return self.branch(common, member),
-            },
-            Phase::Branching => {
-                response?;
-                if !self.has_left_timeline(member) {
-                    return Err(BackupError::NotLeader);
-                }
-                self.begin_scan(member)?
-            }
-            &mut Phase::Uploading(upload, sent) => {
-                response?;
-                self.note_upload(sent);
-                return self.put(upload, member);
-            }
-            &mut Phase::Heartbeat(upload) => {
-                self.heartbeat.record(&response, member.now, &self.config);
-                Phase::Uploading(upload, None)
-            }
-        };
-        // The new phase has no request in flight yet.
-        self.step(Ok(Response::Done), member)
+    /// Whether the next upload must wait for a check.
+    pub(crate) fn is_check_due(&self, member: &MemberView) -> bool {
+        self.position.is_none() || member.now >= self.next_check || self.has_left_timeline(member)
     }
 
-    fn send(&self, request: Request) -> Result<Exchange<Upload, Effect>, BackupError> {
-        Ok(Exchange::Send(Effect::Store(add_prefix(self.timeline.id, request))))
-    }
-
-    fn has_left_timeline(&self, member: &MemberView<'_>) -> bool {
-        member.ancestry.timeline.as_ref().is_none_or(|timeline| timeline.id != self.timeline.id)
-    }
-
-    /// Keeps the newer one of this and the known last upload.
-    fn note_upload(&mut self, upload: Option<UploadEnd>) {
-        let uploads = self.last_upload.into_iter().chain(upload);
-        self.last_upload = uploads.max_by_key(|upload| upload.point.index);
-    }
-
-    fn first_phase(&mut self, member: &MemberView<'_>) -> Result<Phase, BackupError> {
-        self.check_began = member.now;
-        let is_check_due = member.now >= self.next_check || self.has_left_timeline(member);
-        self.has_passed_check = self.position.is_some() && !is_check_due;
-        if self.has_passed_check { begin_upload(member) } else { self.begin_scan(member) }
-    }
-
-    fn begin_scan(&mut self, member: &MemberView<'_>) -> Result<Phase, BackupError> {
+    /// Begins a check. Returns whether the cluster has another timeline than at the last one.
+    pub(crate) fn follow_timeline(&mut self, member: &MemberView) -> Result<bool, BackupError> {
         self.has_passed_check = false;
-        if self.has_left_timeline(member) {
-            // Nothing that this process knows of the old folder holds for the new one.
-            *self = Self {
-                timeline: member.ancestry.timeline.clone().ok_or(BackupError::NotLeader)?,
-                has_uploaded: self.has_uploaded,
-                has_forked: true,
-                check_began: self.check_began,
-                ..Self::new(self.config)
-            };
+        if !self.has_left_timeline(member) {
+            return Ok(false);
         }
-        Ok(Phase::Scanning(Box::new(Scan::routine(member))))
+        // Nothing that this process knows of the old folder holds for the new one.
+        *self = Self {
+            timeline: member.ancestry.timeline.clone().ok_or(BackupError::NotLeader)?,
+            has_uploaded: self.has_uploaded,
+            ..Self::new(self.config)
+        };
+        Ok(true)
     }
 
-    /// Checks that the cluster may write to the location, and begins to list its folder.
-    fn end_scan(
+    /// Finds out where the log continues. Unless it [`Self::has_passed_check`] afterwards, the
+    /// cluster has left its timeline, or must branch before the returned index.
+    pub(crate) async fn check(
         &mut self,
-        timelines: &Timelines,
-        member: &MemberView<'_>,
-    ) -> Result<Exchange<Upload, Effect>, BackupError> {
-        self.other_timeline = None;
-        self.invalid_object.clone_from(&timelines.invalid_object);
-        let is_allowed = self.has_uploaded || self.config.may_share_location;
-        timelines.check_access(&self.timeline, is_allowed)?;
-        self.other_timeline = timelines.describe_rival(&self.timeline);
-        let id = self.timeline.id;
-        let folder = timelines.get(id);
-        let needs_directory = self.config.is_directory && folder.is_none();
-        if needs_directory && !member.location_use.may_create(id, timelines) {
-            return Err(BackupError::NoFolder(id));
-        }
-        if folder.is_some_and(|folder| !folder.is_empty()) {
-            self.seen_timeline = Some(id);
-        }
-        self.lacks_record = folder.is_none_or(|folder| folder.record.is_none());
-        if needs_directory {
-            self.phase = Phase::CreatingFolder;
-            return Ok(Exchange::Send(Effect::CreateFolder(id)));
-        }
-        let record = folder.and_then(|folder| folder.record.as_ref());
-        if let Some(record) = record {
-            self.note_upload(record.last_upload);
-            self.heartbeat.confirm(record.confirmed.0);
-            // Other leaders may have checked the folder, or deleted expired copies.
-            if self.position.is_none() {
-                self.window.adopt(record.window);
-            }
-        }
-        self.phase = self.begin_listing();
-        self.step(Ok(Response::Done), member)
-    }
-
-    fn begin_listing(&self) -> Phase {
-        let uploaded_index = self.last_upload.map_or(0, |upload| upload.point.index);
-        Phase::Listing(TailListing::new(self.lacks_record, uploaded_index))
-    }
-
-    fn catch_up(
-        &mut self,
-        tail: Tail,
-        member: &MemberView<'_>,
-    ) -> Result<Exchange<Upload, Effect>, BackupError> {
-        self.phase = Phase::CatchingUp(tail);
-        if planted!(ComparesBackupWhileBehind) {
-            return self.step(Ok(Response::Done), member);
-        }
-        // Afterwards, this member has applied all that other leaders had uploaded.
-        Ok(Exchange::Send(Effect::ReadIndex))
-    }
-
-    fn end_comparison(
-        &mut self,
-        tail: &Tail,
-        resumption: Resumption,
-        member: &MemberView<'_>,
-    ) -> Result<Phase, BackupError> {
+        session: &mut Session<impl Host>,
+        began: Duration,
+    ) -> Result<Option<u64>, BackupError> {
+        let lacks_record = !self.check_location(session).await?;
+        let recorded = self.last_upload;
+        let uploaded_index = recorded.map_or(0, |upload| upload.point.index);
+        let mut folder = self.folder(session);
+        let mut tail = Tail::list(&mut folder, uploaded_index, lacks_record).await?;
+        catch_up(folder.session).await?;
+        let resumption = folder.compare(&mut tail.catalog, recorded).await?;
+        let member = &session.member;
         // An earlier leader has branched, which this member had not applied yet.
         if self.has_left_timeline(member) {
-            return self.begin_scan(member);
+            return Ok(None);
         }
         let end = match resumption {
             Resumption::After(end) => end,
             Resumption::NewLog => start_of_new_log(member),
-            Resumption::Gap => {
+            Resumption::Gap { corrupt_index } => {
+                if let Some(index) = corrupt_index {
+                    self.note_damage(index, member.applied.time);
+                }
                 let after_revision = tail.catalog.log.last().map(|chunk| chunk.end.revision);
                 tracing::warn!(after_revision, "cannot resume backup log: taking a full copy");
                 self.damaged_index = member.applied.index;
                 start_of_new_log(member)
             }
-            Resumption::Fork(index) => {
-                self.has_forked = true;
-                return Ok(Phase::Searching(BranchSearch::before(index)));
-            }
+            Resumption::Fork(index) => return Ok(Some(index)),
         };
-        self.end_check(tail, end, member);
-        begin_upload(member)
+        self.next_check = member.now + self.config.check_pause(member.now - began);
+        self.end_check(&tail, end, lacks_record, member);
+        Ok(None)
     }
 
-    /// Proposes a timeline that begins after the `common` upload (BACKUP-11).
-    fn branch(
+    /// Begins a timeline after the last upload that is the cluster's own (BACKUP-11).
+    pub(crate) async fn branch(
         &mut self,
-        common: Option<UploadEnd>,
-        member: &MemberView<'_>,
-    ) -> Result<Exchange<Upload, Effect>, BackupError> {
+        session: &mut Session<impl Host>,
+        fork_index: u64,
+    ) -> Result<(), BackupError> {
+        let common = self.folder(session).find_common_upload(fork_index).await?;
+        let member = &session.member;
         if member.role != MemberRole::Leader {
             return Err(BackupError::NotLeader);
         }
@@ -369,13 +199,99 @@ impl Uploader {
             common_revision = point.revision,
             "the backup has writes that this cluster lacks: beginning a new timeline"
         );
-        self.phase = Phase::Branching;
         let change = MemberChange::Branch { parent, id, revision: point.revision, client_writes };
-        Ok(Exchange::Send(Effect::Branch(change)))
+        session.call(async |host| host.branch(change).await).await?;
+        if self.has_left_timeline(&session.member) { Ok(()) } else { Err(BackupError::NotLeader) }
+    }
+
+    /// Uploads all entries that the member has applied so far.
+    pub(crate) async fn upload(
+        &mut self,
+        session: &mut Session<impl Host>,
+    ) -> Result<Upload, BackupError> {
+        // After an error, the next round starts from scratch.
+        let mut position = self.position.take().expect("a check has succeeded");
+        let member = &session.member;
+        if member.role == MemberRole::Quarantined {
+            return Err(BackupError::NotLeader);
+        }
+        let upload = Upload { end: member.applied, began: member.now };
+        let trailer = Trailer {
+            digest: member.digest,
+            client_writes: member.ancestry.client_writes,
+            epoch: member.ancestry.epochs.last(),
+        };
+        loop {
+            let Self { heartbeat, config, timeline, last_upload, window, .. } = self;
+            heartbeat.write_if_due(session, config, timeline, *last_upload, *window).await;
+            if position.end.index >= upload.end.index {
+                break;
+            }
+            position.end = self.put_chunk(session, position.end, upload.end, trailer).await?;
+        }
+        self.has_uploaded = true;
+        self.seen_timeline = Some(self.timeline.id);
+        if session.member.role == MemberRole::Leader {
+            self.heartbeat.confirm(Some(upload.end));
+        }
+        if position.copy.is_some() {
+            self.promised_index = upload.end.index;
+        }
+        self.position = Some(position);
+        Ok(upload)
+    }
+
+    fn folder<'a, H>(&'a mut self, session: &'a mut Session<H>) -> OwnFolder<'a, H> {
+        OwnFolder { session, id: self.timeline.id, invalid_object: &mut self.invalid_object }
+    }
+
+    fn has_left_timeline(&self, member: &MemberView) -> bool {
+        member.ancestry.timeline.as_ref().is_none_or(|timeline| timeline.id != self.timeline.id)
+    }
+
+    /// Keeps the newer one of this and the known last upload.
+    fn note_upload(&mut self, upload: Option<UploadEnd>) {
+        let uploads = self.last_upload.into_iter().chain(upload);
+        self.last_upload = uploads.max_by_key(|upload| upload.point.index);
+    }
+
+    /// Checks that the cluster may write to the location. Returns whether its folder has a valid
+    /// record.
+    async fn check_location(
+        &mut self,
+        session: &mut Session<impl Host>,
+    ) -> Result<bool, BackupError> {
+        let timelines = Scan::routine(&session.member).run(session).await?;
+        self.other_timeline = None;
+        self.invalid_object.clone_from(&timelines.invalid_object);
+        let is_allowed = self.has_uploaded || self.config.may_share_location;
+        timelines.check_access(&self.timeline, is_allowed)?;
+        self.other_timeline = timelines.describe_rival(&self.timeline);
+        let id = self.timeline.id;
+        let Some(folder) = timelines.get(id) else {
+            if self.config.is_directory {
+                if !session.member.location_use.may_create(id, &timelines) {
+                    return Err(BackupError::NoFolder(id));
+                }
+                session.call(async |host| host.create_folder(id).await).await?;
+            }
+            return Ok(false);
+        };
+        if !folder.is_empty() {
+            self.seen_timeline = Some(id);
+        }
+        let Some(record) = &folder.record else { return Ok(false) };
+        self.note_upload(record.last_upload);
+        self.heartbeat.confirm(record.confirmed.0);
+        // Other leaders may have checked the folder, or deleted expired copies.
+        if self.position.is_none() {
+            self.window.adopt(record.window);
+        }
+        Ok(true)
     }
 
     /// Continues the log after `end`.
-    fn end_check(&mut self, tail: &Tail, end: Point, member: &MemberView<'_>) {
+    fn end_check(&mut self, tail: &Tail, end: Point, lacks_record: bool, member: &MemberView) {
         let catalog = &tail.catalog;
         self.has_passed_check = true;
         let period = catalog.periods().pop();
@@ -389,7 +305,6 @@ impl Uploader {
         self.position = Some(UploadPosition { end, copy });
         self.sizes.copy_bytes = catalog.copies.last().map_or(0, |copy| copy.bytes);
         self.sizes.chunks = catalog.log.len() as u64;
-        self.next_check = member.now + self.config.check_pause(member.now - self.check_began);
 
         // A reader would list the same objects.
         let uploaded = self.last_upload.map(|upload| upload.point);
@@ -406,7 +321,7 @@ impl Uploader {
             self.window.note_loss(member.applied.index + 1, wall);
         }
         // Without the record, only this member's files show that there was a backup (BACKUP-19).
-        let is_empty = self.lacks_record && tail.listed_copies.is_empty() && catalog.log.is_empty();
+        let is_empty = lacks_record && tail.listed_copies.is_empty() && catalog.log.is_empty();
         if is_empty && member.location_use.expects(self.timeline.id) {
             self.window.note_loss(0, wall);
         }
@@ -417,54 +332,45 @@ impl Uploader {
         };
     }
 
-    /// Sends the next chunk of an upload, if there is one.
-    fn put(
+    /// Uploads the chunk that follows the state `end`, and returns the chunk's end. `last` is the
+    /// state with which the whole upload ends.
+    async fn put_chunk(
         &mut self,
-        upload: Upload,
-        member: &MemberView<'_>,
-    ) -> Result<Exchange<Upload, Effect>, BackupError> {
-        let heartbeat =
-            self.heartbeat.request(member, &self.timeline, self.last_upload, self.window);
-        if let Some(request) = heartbeat {
-            self.phase = Phase::Heartbeat(upload);
-            return self.send(request);
-        }
-        let position = self.position.as_mut().expect("a check has succeeded");
-        if position.end.index >= upload.end.index {
-            self.phase = Phase::Idle;
-            self.has_uploaded = true;
-            self.seen_timeline = Some(self.timeline.id);
-            if member.role == MemberRole::Leader {
-                self.heartbeat.confirm(Some(upload.end));
-            }
-            if position.copy.is_some() {
-                self.promised_index = upload.end.index;
-            }
-            return Ok(Exchange::Done(upload));
-        }
-        let first = position.end.index + 1;
-        let mut end = position.end;
+        session: &mut Session<impl Host>,
+        mut end: Point,
+        last: Point,
+        trailer: Trailer,
+    ) -> Result<Point, BackupError> {
+        let first = end.index + 1;
         let mut content = Vec::new();
-        let last_index = upload.end.index.min(end.index + MAX_CHUNK_ENTRIES);
+        let last_index = last.index.min(end.index + MAX_CHUNK_ENTRIES);
         while end.index < last_index && content.len() < self.config.object_bytes {
             end.index += 1;
             // If the entry is gone, the next check finds that it cannot continue the log.
-            let entry = member.backlog.read(end.index, member.log);
+            let entry = session.host.read_entry(end.index).await;
             let (term, command) = entry.ok_or(BackupError::Behind)?;
             LogEntries::encode(term, &command, &mut content);
         }
         // Only the state after the last chunk is known. The others keep the previous revision.
-        let is_last = end.index == upload.end.index;
-        let end = if is_last { upload.end } else { end };
+        let is_last = end.index == last.index;
+        let end = if is_last { last } else { end };
         test_assert!(first <= end.index, "BACKUP-9: each chunk advances the log");
         let chunk = LogChunk { first, end, writer: self.config.seed as u32 };
-        position.end = end;
         self.sizes.add_chunk(end.index + 1 - first, content.len() as u64);
-        let Trailer { client_writes, epoch, .. } = upload.trailer;
-        let upload_end = UploadEnd { point: end, client_writes, epoch };
-        self.phase = Phase::Uploading(upload, is_last.then_some(upload_end));
-        self.send(LogEntries::put(&chunk, content, is_last.then_some(upload.trailer)))
+        let request = LogEntries::put(&chunk, content, is_last.then_some(trailer));
+        execute_in(session, self.timeline.id, request).await?;
+        let Trailer { client_writes, epoch, .. } = trailer;
+        self.note_upload(is_last.then_some(UploadEnd { point: end, client_writes, epoch }));
+        Ok(end)
     }
+}
+
+/// Afterwards, this member has applied all that other leaders had uploaded.
+async fn catch_up(session: &mut Session<impl Host>) -> Result<(), BackupError> {
+    if planted!(ComparesBackupWhileBehind) {
+        return Ok(());
+    }
+    session.call(async |host| host.read_index().await).await
 }
 
 /// The last entry after the newest full copy that the log lacks, if it continues after `end`.
@@ -475,20 +381,8 @@ fn last_missing_entry(tail: &Tail, end: Point) -> Option<u64> {
     missing_entries(copy.index, &chunks).last().map(|entries| *entries.end())
 }
 
-fn begin_upload(member: &MemberView<'_>) -> Result<Phase, BackupError> {
-    if member.role == MemberRole::Quarantined {
-        return Err(BackupError::NotLeader);
-    }
-    let trailer = Trailer {
-        digest: member.digest,
-        client_writes: member.ancestry.client_writes,
-        epoch: member.ancestry.epochs.last(),
-    };
-    Ok(Phase::Uploading(Upload { end: member.applied, trailer, began: member.now }, None))
-}
-
 /// The state after which a log starts anew.
-fn start_of_new_log(member: &MemberView<'_>) -> Point {
+fn start_of_new_log(member: &MemberView) -> Point {
     if planted!(GapAfterFirstCopy) {
         return member.applied;
     }

@@ -1,5 +1,5 @@
-//! Continuous backups. [`quorate_backup::BackupWriter`] makes all decisions; `thread` performs its
-//! effects, and `copy` takes the full copies that it asks for.
+//! Continuous backups. [`quorate_backup::write_backup`] makes all decisions; `thread` is its
+//! host, and `copy` takes the full copies that it asks for.
 //!
 //! The Raft thread only records where the applied entries are in the log ([`Backlog`]), so a slow
 //! or unreachable repository never delays a write.
@@ -15,7 +15,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use quorate_backup::{
-    Backlog, BackupError, GapId, Input, MemberRole, Progress, Verified, WriterStatus,
+    Backlog, BackupError, Event, GapId, MemberRole, Progress, Verified, WriterStatus,
 };
 use quorate_backup_io::{Location, ReserveMemory, ScratchDisk};
 use quorate_proto::inspect::{BackupGap, BackupStatus};
@@ -34,11 +34,11 @@ pub struct Backups {
     base: Arc<Base>,
     reader: Arc<Reader>,
     proposer: Arc<Proposer>,
-    pub(crate) backlog: Backlog,
-    /// The writer's progress after its last step.
+    pub(crate) backlog: Arc<Backlog>,
+    /// What the writer has last published.
     progress: Mutex<Progress>,
     /// Reaches the writer, once its thread has started.
-    inputs: OnceLock<Sender<Input>>,
+    events: OnceLock<Sender<Event>>,
     /// The origin of the writer's monotonic clock.
     started: Instant,
 }
@@ -50,9 +50,9 @@ impl Backups {
             base: proposer.base.clone(),
             reader: proposer.reader.clone(),
             proposer: proposer.clone(),
-            backlog,
+            backlog: Arc::new(backlog),
             progress: Mutex::default(),
-            inputs: OnceLock::new(),
+            events: OnceLock::new(),
             started: Instant::now(),
         })
     }
@@ -123,7 +123,7 @@ impl Backups {
         let repository = location.open_reserving(reserve)?.of_cluster(ancestry)?;
         let mut verified = quorate_backup::verify(&repository, &mut journal)?;
         if !verified.problems.is_empty() {
-            self.notify(Input::Damaged(verified.intact_from));
+            self.notify(Event::Damaged(verified.intact_from));
         }
         // By index, because not every write has a revision.
         let last = verified.catalog.last_index();
@@ -136,7 +136,7 @@ impl Backups {
         let config = self.base.process.config().backup.as_ref();
         let retention = config.and_then(|config| config.retention);
         if let Some(gap) = repository.gap_in(&verified.catalog, wall_clock(), retention)? {
-            self.notify(Input::GapsChanged);
+            self.notify(Event::GapsChanged);
             verified.problems.push(format!(
                 "the backup has lost restore points: {}. To accept that, run `quoratectl backup \
                  acknowledge`",
@@ -160,13 +160,13 @@ impl Backups {
         let id = GapId { first_index: gap.first_index, noticed_ms: gap.noticed_at };
         location.open_for_member()?.of_cluster(ancestry)?.acknowledge(id)?;
         tracing::info!(first_index = id.first_index, "a client acknowledged a gap in the backup");
-        self.notify(Input::GapsChanged);
+        self.notify(Event::GapsChanged);
         Ok(())
     }
 
-    fn notify(&self, input: Input) {
+    fn notify(&self, event: Event) {
         // The writer may have stopped.
-        let _ = self.inputs.get().map(|inputs| inputs.send(input));
+        let _ = self.events.get().map(|events| events.send(event));
     }
 
     fn role(&self, unlocked: &mut Unlocked) -> MemberRole {

@@ -1,9 +1,9 @@
-//! Simulates continuous backups: the production [`BackupWriter`](quorate_backup::BackupWriter) of
+//! Simulates continuous backups: the production [writer](quorate_backup::write_backup) of
 //! each member, full copies, expiry and restores, against an object store with faults.
 //!
-//! `driver` performs the effects of the writers, as `quorate_node::backup` does, on the store in
-//! `bucket`. `audit` restores the moments that a status has called restorable, and compares them
-//! with the model. `jobs` hangs a copy or fills the store, and `gaps` unmounts it.
+//! Each writer is a `task` on a `host`, which uses the store in `bucket`; `driver` runs it and its
+//! jobs. `audit` restores the moments that a status has called restorable, and compares them with
+//! the model. `jobs` hangs a copy or fills the store, and `gaps` unmounts it.
 //!
 //! The writers have two kinds of clusters below them. In `raft`, they run on the members of a
 //! `crate::cluster`. Otherwise a cluster is only one committed log (`history`), which its members
@@ -17,6 +17,7 @@ mod driver;
 mod faults;
 mod gaps;
 mod history;
+mod host;
 mod jobs;
 mod member;
 mod plan;
@@ -24,6 +25,7 @@ mod raft;
 mod run;
 mod stats;
 mod successors;
+mod task;
 mod world;
 
 pub use raft::backup_on_raft;

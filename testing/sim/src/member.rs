@@ -95,7 +95,7 @@ pub(crate) struct SimMember {
     pub(crate) state_machine: StateMachine,
     pub(crate) values: SimValues,
     /// `None` without a backup.
-    pub(crate) backlog: Option<Backlog>,
+    pub(crate) backlog: Option<std::sync::Arc<Backlog>>,
     /// The last index that its backup writer has uploaded.
     pub(crate) uploaded: std::cell::Cell<u64>,
     member: Member,

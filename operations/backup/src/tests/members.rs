@@ -2,13 +2,15 @@
 
 use std::time::Duration;
 
-use quorate_store::{MemberChange, Replaced};
+use quorate_store::Replaced;
 
+use super::host::TestHost;
 use super::*;
+use crate::writer::BackupWriter;
 
 /// A member's process. Full copies never end.
 pub(super) struct Process {
-    pub(super) writer: BackupWriter,
+    pub(super) writer: BackupWriter<TestHost>,
     second: u64,
     pub(super) role: MemberRole,
     /// The cluster commits no command.
@@ -22,7 +24,7 @@ pub(super) struct Process {
 
 pub(super) fn leader() -> Process {
     let config = WriterConfig { is_directory: true, ..WriterConfig::default() };
-    let writer = BackupWriter::new(config);
+    let writer = BackupWriter::for_test(config);
     Process {
         writer,
         second: 0,
@@ -55,77 +57,28 @@ impl Source {
 impl Process {
     /// Runs a round, in which a check is due, and returns its error.
     pub(super) fn round(&mut self, source: &Source, owner: &mut Timeline) -> String {
-        let backlog = Backlog::new(usize::MAX);
-        for (index, data) in (0..).zip(source.log.0.clone()).skip(self.first_index) {
-            let location = Some(EntryAt { segment: index as u32, offset: 0 });
-            backlog.add(&[Committed { index, term: 1, data, location }]);
-        }
         self.second += 10;
-        let mut input = Input::Tick;
-        let mut has_ended = false;
-        loop {
-            let member = MemberView {
-                now: Duration::from_secs(self.second),
-                role: self.role,
-                has_leader: true,
-                applied: source.now(),
-                digest: source.state_machine.state().digest(),
-                cluster_time: source.state_machine.time(),
-                cluster_id: 7,
-                ancestry: source.ancestry(owner),
-                location_use: self.location_use,
-                backed_up: self.backed_up,
-                backlog: &backlog,
-                log: &source.log,
-            };
-            input = Input::Response(match self.writer.step(input, &member) {
-                Effect::Store(Request::Put(..)) if self.is_read_only => {
-                    Err(BackupError::Store("read-only".into()))
-                }
-                Effect::Store(request) => source.store.execute(request),
-                Effect::Branch(_) if self.has_lost_quorum => Err(BackupError::member("no quorum")),
-                Effect::Branch(change) => {
-                    let MemberChange::Branch { id, revision, .. } = change else { unreachable!() };
-                    owner.ancestors = owner.ancestors_up_to(revision);
-                    owner.id = id;
-                    Ok(Response::Done)
-                }
-                Effect::RecordUse(location_use) => {
-                    self.location_use = location_use;
-                    Ok(Response::Done)
-                }
-                Effect::CreateFolder(_) | Effect::ReadIndex | Effect::CheckKey => {
-                    Ok(Response::Done)
-                }
-                Effect::SearchLog(job, timeline) => {
-                    let result = source.location.timeline(timeline).find_missing_entry();
-                    input = Input::SearchEnded(job, result);
-                    continue;
-                }
-                Effect::Expire(job, _) => {
-                    input = Input::ExpiryEnded(job, Ok(()));
-                    continue;
-                }
-                Effect::TakeFullCopy(..) | Effect::Wait(_) => {
-                    // A member records the use of its location between rounds.
-                    input = Input::Tick;
-                    if std::mem::replace(&mut has_ended, true) {
-                        return self.writer.progress().error.clone();
-                    }
-                    continue;
-                }
-                Effect::Exit => unreachable!("it is never stopped"),
-            });
-        }
+        let mut host = TestHost::new(source, owner, self.first_index);
+        host.member.now = Duration::from_secs(self.second);
+        host.member.role = self.role;
+        host.member.location_use = self.location_use;
+        host.member.backed_up = self.backed_up;
+        host.has_lost_quorum = self.has_lost_quorum;
+        host.is_read_only = self.is_read_only;
+        self.writer.run_on(host);
+        let member = &self.writer.session.member;
+        self.location_use = member.location_use;
+        *owner = member.ancestry.timeline.clone().unwrap();
+        self.writer.progress().error.clone()
     }
 
     pub(super) fn with_object_store(self) -> Self {
-        Self { writer: BackupWriter::new(WriterConfig::default()), ..self }
+        Self { writer: BackupWriter::for_test(WriterConfig::default()), ..self }
     }
 
     pub(super) fn with_retention(self, retention: Duration) -> Self {
         let config = WriterConfig { retention: Some(retention), ..WriterConfig::default() };
-        Self { writer: BackupWriter::new(config), ..self }
+        Self { writer: BackupWriter::for_test(config), ..self }
     }
 
     /// The next process of the same member.
@@ -173,7 +126,8 @@ fn a_location_admits_a_successor_and_a_cluster_that_the_operator_has_allowed() {
     let replaced = vec![Replaced { id: cluster(1).id, client_writes: 1 }];
     assert_eq!(leader().round(&source, &mut Timeline { replaced, ..cluster(2) }), "");
     assert_refused(&source, Timeline { ancestors: cluster(1).ancestors_up_to(2), ..cluster(3) });
-    let writer = BackupWriter::new(WriterConfig { may_share_location: true, ..Default::default() });
+    let writer =
+        BackupWriter::for_test(WriterConfig { may_share_location: true, ..Default::default() });
     assert_eq!(Process { writer, ..leader() }.round(&source, &mut cluster(4)), "");
     assert_eq!(folders(&source).len(), 3);
 }

@@ -17,8 +17,7 @@ fn outcome(source: &Source, time: u64) -> Result<u64, UnknownTime> {
 }
 
 fn confirm(source: &Source, point: Point) {
-    let mut record = Record::default();
-    record.confirmed = Trailing(Some(point));
+    let record = Record { confirmed: Trailing(Some(point)), ..Record::default() };
     source.repository.put(object::RECORD, record.to_bytes()).unwrap();
 }
 

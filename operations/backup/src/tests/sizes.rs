@@ -1,15 +1,17 @@
 //! The writer stays within the size limits, and a member reads little from a hostile location
 //! (BACKUP-16, BACKUP-17).
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_store::codec::Write as _;
 use quorate_store::{Ancestor, Replaced};
 
+use super::host::TestHost;
 use super::members::{cluster, leader, one_write};
 use super::*;
 use crate::limits::{MAX_CHUNK_ENTRIES, MAX_ENTRY_BYTES, MAX_TIMELINES, ROUTINE_BYTES};
-use crate::upload::Uploader;
+use crate::writer::BackupWriter;
 
 const OTHER: TimelineId = TimelineId(0xf000_0000_0000_0001);
 
@@ -139,35 +141,19 @@ fn a_chunk_with_too_many_entries_is_not_decoded() {
 #[test]
 fn an_upload_of_too_many_entries_for_one_chunk_is_split() {
     let source = Source::new();
-    let backlog = Backlog::new(usize::MAX);
-    let mut uploader = Uploader::new(WriterConfig::default());
-    for indexes in [2..=2, 3..=3 + MAX_CHUNK_ENTRIES] {
+    let backlog = Arc::new(Backlog::new(usize::MAX));
+    let mut writer = BackupWriter::for_test(WriterConfig::default());
+    for (second, indexes) in [(0, 2..=2), (1, 3..=3 + MAX_CHUNK_ENTRIES)] {
         let applied = chunk(0, *indexes.end()).end;
         for index in indexes {
             let location = Some(EntryAt { segment: 1, offset: 0 });
             backlog.add(&[Committed { index, term: 1, data: Bytes::new(), location }]);
         }
-        let member = MemberView {
-            now: Duration::ZERO,
-            role: MemberRole::Leader,
-            has_leader: true,
-            applied,
-            digest: 0,
-            cluster_time: ClusterTime(0),
-            cluster_id: 7,
-            ancestry: source.ancestry(&Timeline::new(FIRST)),
-            location_use: LocationUse::None,
-            backed_up: 0,
-            backlog: &backlog,
-            log: &source.log,
-        };
-        let mut response = Ok(Response::Done);
-        while let Exchange::Send(effect) = uploader.step(response, &member).unwrap() {
-            response = match effect {
-                Effect::Store(request) => source.store.execute(request),
-                _ => Ok(Response::Done),
-            };
-        }
+        let mut host = TestHost::new(&source, &Timeline::new(FIRST), 2);
+        host.member.now = Duration::from_secs(second);
+        host.member.applied = applied;
+        host.member.backlog = backlog.clone();
+        writer.run_on(host);
     }
     let log = source.catalog().log;
     let counts = log.iter().map(|chunk| source.repository.entries_of(chunk).unwrap().len() as u64);

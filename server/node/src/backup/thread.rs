@@ -1,4 +1,4 @@
-//! Runs a [`BackupWriter`] on a thread, and performs its effects.
+//! Runs [`write_backup`] on a thread of its own, with a [`Host`] whose calls block.
 
 use std::borrow::Cow;
 use std::cell::RefCell;
@@ -8,11 +8,11 @@ use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
 use quorate_backup::{
-    BackupError, BackupJob, BackupWriter, Effect, Expiry, Input, LocationUse, MemberView, Point,
-    Repository, Request, Response, StoreResult, WriterConfig,
+    AsyncStore, BackupError, BackupJob, Event, Host, LocationUse, MemberView, Point, Progress,
+    Repository, Request, StoreResult, Work, WriterConfig, run_blocking, write_backup,
 };
 use quorate_backup_io::{KeyCheck, Location};
-use quorate_store::{BytesError, Operation, Requester, TimelineId, ValueAt, Values};
+use quorate_store::{BytesError, MemberChange, Operation, Requester, TimelineId, ValueAt, Values};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
@@ -35,8 +35,20 @@ pub(crate) struct BackupThread {
     stall_logger: AbortHandle,
 }
 
+/// The member, as the writer's thread sees it.
+struct NodeHost<'a> {
+    context: JobContext,
+    location_use: LocationUse,
+    /// `None` after an error, because its directory may have been replaced.
+    repository: Option<Repository>,
+    key_check: KeyCheck,
+    events: Receiver<Event>,
+    unlocked: &'a mut Unlocked,
+}
+
+/// What the writer's thread shares with those of its jobs.
 #[derive(Clone)]
-struct BackupDriver {
+struct JobContext {
     backups: Arc<Backups>,
     location: Location,
     config: WriterConfig,
@@ -47,10 +59,10 @@ impl BackupThread {
     /// Returns `None` if backups are disabled.
     pub(crate) fn start(backups: &Arc<Backups>) -> Option<Self> {
         let config = backups.base.process.config().backup.clone()?;
-        let (sender, inputs) = mpsc::channel();
+        let (sender, events) = mpsc::channel();
         let (end, ended) = oneshot::channel();
-        backups.inputs.get_or_init(|| sender);
-        let driver = BackupDriver {
+        backups.events.get_or_init(|| sender);
+        let context = JobContext {
             backups: backups.clone(),
             config: WriterConfig {
                 copy_interval: config.interval,
@@ -65,13 +77,20 @@ impl BackupThread {
             runtime: Handle::current(),
         };
         let thread = spawn_thread("backup", move |unlocked| {
+            let host = NodeHost {
+                context: context.clone(),
+                location_use: config.location_use,
+                repository: None,
+                key_check: KeyCheck::default(),
+                events,
+                unlocked,
+            };
+            let writer = write_backup(context.config, host);
             // The member keeps serving after a panic here. The backup status reports the failure.
-            if catch_unwind(AssertUnwindSafe(|| driver.run(config.location_use, &inputs, unlocked)))
-                .is_err()
-            {
+            if catch_unwind(AssertUnwindSafe(|| run_blocking(writer))).is_err() {
                 let error =
                     "backups are stopped until this member restarts: see the panic in the log";
-                driver.backups.progress.lock().error = error.to_owned();
+                context.backups.progress.lock().error = error.to_owned();
             }
             drop(end);
         });
@@ -85,7 +104,7 @@ impl BackupThread {
 
     /// Uploads the remaining entries.
     pub(crate) async fn stop(mut self) {
-        self.backups.notify(Input::Stop);
+        self.backups.notify(Event::Stop);
         let ended = tokio::time::timeout(STOP_TIMEOUT, &mut self.ended).await;
         if ended.is_err() {
             // A follower may hang, too, in its check of the location.
@@ -100,68 +119,24 @@ impl BackupThread {
 impl Drop for BackupThread {
     fn drop(&mut self) {
         self.stall_logger.abort();
-        self.backups.notify(Input::Stop);
+        self.backups.notify(Event::Stop);
     }
 }
 
-impl BackupDriver {
-    fn run(
-        &self,
-        mut location_use: LocationUse,
-        inputs: &Receiver<Input>,
-        unlocked: &mut Unlocked,
-    ) {
-        let mut writer = BackupWriter::new(self.config);
-        let mut repository = None;
-        let respond = |result: Result<(), _>| Input::Response(result.map(|()| Response::Done));
-        let mut input = Input::Tick;
-        let mut key_check = KeyCheck::default();
-        loop {
-            let effect = self.step(&mut writer, input, location_use, unlocked);
-            // Publish before performing the effect, which may hang on the object store.
-            self.backups.progress.lock().clone_from(writer.progress());
-            input = match effect {
-                Effect::Store(request) => Input::Response(self.execute(&mut repository, request)),
-                Effect::CreateFolder(timeline) => {
-                    respond(self.location.create_folder(&timeline.to_string()))
-                }
-                Effect::RecordUse(new_use) => {
-                    location_use = new_use;
-                    let directory = &self.backups.base.process.config().data_dir;
-                    respond(locations::record(directory, &self.location, new_use))
-                }
-                Effect::ReadIndex => {
-                    let confirmed = self.runtime.block_on(self.backups.reader.read_index());
-                    respond(confirmed.map(drop).map_err(BackupError::member))
-                }
-                Effect::Branch(change) => {
-                    let operation = Operation::Member { id: 0, change };
-                    let proposal = self.backups.proposer.propose(&Requester::Member, operation);
-                    respond(self.runtime.block_on(proposal).map(drop).map_err(BackupError::member))
-                }
-                Effect::CheckKey => respond(key_check.run(&self.location)),
-                Effect::TakeFullCopy(job, timeline) => {
-                    self.spawn(move |driver, unlocked| driver.copy(job, timeline, unlocked))
-                }
-                Effect::Expire(job, expiry) => self.spawn(|driver, _| driver.expire(job, expiry)),
-                Effect::SearchLog(job, timeline) => {
-                    self.spawn(move |driver, _| driver.search(job, timeline))
-                }
-                Effect::Wait(time) => inputs.recv_timeout(time).unwrap_or(Input::Tick),
-                Effect::Exit => return,
-            };
-        }
+impl AsyncStore for NodeHost<'_> {
+    async fn execute(&mut self, request: Request) -> StoreResult {
+        let location = &self.context.location;
+        let repository = self.repository.take().map_or_else(|| location.open_for_member(), Ok)?;
+        let response = repository.0.execute(request)?;
+        self.repository = Some(repository);
+        Ok(response)
     }
+}
 
-    fn step(
-        &self,
-        writer: &mut BackupWriter,
-        input: Input,
-        location_use: LocationUse,
-        unlocked: &mut Unlocked,
-    ) -> Effect {
-        let backups = &*self.backups;
-        let state_machine = self.backups.base.state.read(unlocked);
+impl Host for NodeHost<'_> {
+    async fn view(&mut self) -> MemberView {
+        let backups = &*self.context.backups;
+        let state_machine = backups.base.state.read(self.unlocked);
         let applied = Point::of(&state_machine, wall_clock());
         let digest = state_machine.state().digest();
         let ancestry = state_machine.ancestry().clone();
@@ -169,65 +144,94 @@ impl BackupDriver {
         let cluster_time = state_machine.time();
         // `role` locks the state again (LOCKS-1).
         drop(state_machine);
-        let member = MemberView {
+        MemberView {
             now,
             // Read after the state, so that a quarantine of that state is not missed.
-            role: backups.role(unlocked),
+            role: backups.role(self.unlocked),
             applied,
             digest,
             cluster_time,
             has_leader: backups.base.cluster.status().leader.is_some(),
             cluster_id: backups.base.process.cluster_id(),
             ancestry,
-            location_use,
+            location_use: self.location_use,
             backed_up: backups.base.cluster.member.with(|member| member.consensus().backed_up()),
-            backlog: &backups.backlog,
-            log: &LogReader { state: &backups.base.state, unlocked: RefCell::new(unlocked) },
-        };
-        writer.step(input, &member)
+            backlog: backups.backlog.clone(),
+        }
     }
 
-    /// Opens the repository again after an error, because its directory may have been replaced.
-    fn execute(&self, open: &mut Option<Repository>, request: Request) -> StoreResult {
-        let repository = open.take().map_or_else(|| self.location.open_for_member(), Ok)?;
-        let response = repository.0.execute(request)?;
-        *open = Some(repository);
-        Ok(response)
+    async fn read_entry(&mut self, index: u64) -> Option<(u64, Vec<u8>)> {
+        let backups = &self.context.backups;
+        let log = LogReader { state: &backups.base.state, unlocked: RefCell::new(self.unlocked) };
+        backups.backlog.read(index, &log)
     }
 
-    /// Runs a job on a thread of its own, and passes its result to the writer.
-    fn spawn(&self, job: impl FnOnce(&Self, &mut Unlocked) -> Input + Send + 'static) -> Input {
-        let driver = self.clone();
-        let run = move |unlocked: &mut Unlocked| driver.backups.notify(job(&driver, unlocked));
-        spawn_thread("backup-job", run).expect("a thread can be started");
-        Input::Tick
+    async fn publish(&mut self, progress: &Progress) {
+        self.context.backups.progress.lock().clone_from(progress);
     }
 
-    fn copy(&self, job: BackupJob, timeline: TimelineId, unlocked: &mut Unlocked) -> Input {
-        let index = self.with_repository(&job, |repository| {
-            take_full_copy(
-                &self.backups,
-                repository.timeline(timeline),
-                &job,
-                // A part is in memory several times while it is compressed and encrypted.
-                self.config.object_bytes / 2,
-                &self.runtime,
-                unlocked,
-            )
+    async fn create_folder(&mut self, timeline: TimelineId) -> Result<(), BackupError> {
+        self.context.location.create_folder(&timeline.to_string())
+    }
+
+    async fn record_use(&mut self, location_use: LocationUse) -> Result<(), BackupError> {
+        self.location_use = location_use;
+        let directory = &self.context.backups.base.process.config().data_dir;
+        locations::record(directory, &self.context.location, location_use)
+    }
+
+    async fn read_index(&mut self) -> Result<(), BackupError> {
+        let read = self.context.backups.reader.read_index();
+        self.context.runtime.block_on(read).map(drop).map_err(BackupError::member)
+    }
+
+    async fn branch(&mut self, change: MemberChange) -> Result<(), BackupError> {
+        let operation = Operation::Member { id: 0, change };
+        let proposal = self.context.backups.proposer.propose(&Requester::Member, operation);
+        self.context.runtime.block_on(proposal).map(drop).map_err(BackupError::member)
+    }
+
+    async fn check_key(&mut self) -> Result<(), BackupError> {
+        self.key_check.run(&self.context.location)
+    }
+
+    async fn start_job(&mut self, job: BackupJob, timeline: TimelineId, work: Work) {
+        let context = self.context.clone();
+        let thread = spawn_thread("backup-job", move |unlocked| {
+            context.backups.notify(context.run(job, timeline, work, unlocked));
         });
-        Input::CopyEnded(job, index)
+        thread.expect("a thread can be started");
     }
 
-    fn expire(&self, job: BackupJob, mut expiry: Expiry) -> Input {
-        let run = |repository: Repository| repository.run(|response| expiry.step(response));
-        let result = self.with_repository(&job, run);
-        Input::ExpiryEnded(job, result)
+    async fn wait(&mut self, timeout: Duration) -> Option<Event> {
+        self.events.recv_timeout(timeout).ok()
     }
+}
 
-    fn search(&self, job: BackupJob, timeline: TimelineId) -> Input {
-        let result =
-            self.with_repository(&job, |location| location.timeline(timeline).find_missing_entry());
-        Input::SearchEnded(job, result)
+impl JobContext {
+    fn run(&self, job: BackupJob, id: TimelineId, work: Work, unlocked: &mut Unlocked) -> Event {
+        match work {
+            Work::FullCopy => {
+                // A part is in memory several times while it is compressed and encrypted.
+                let part_bytes = self.config.object_bytes / 2;
+                let index = self.with_repository(&job, |location| {
+                    let folder = location.timeline(id);
+                    take_full_copy(&self.backups, folder, &job, part_bytes, &self.runtime, unlocked)
+                });
+                Event::CopyEnded(job, index)
+            }
+            Work::Expire(expiry) => {
+                let result = self.with_repository(&job, |mut location| {
+                    run_blocking(expiry.run(&mut location, id))
+                });
+                Event::ExpiryEnded(job, result)
+            }
+            Work::SearchLog => {
+                let result = self
+                    .with_repository(&job, |location| location.timeline(id).find_missing_entry());
+                Event::SearchEnded(job, result)
+            }
+        }
     }
 
     /// Turns a panic into an error, because the writer waits for the end of each job.

@@ -117,7 +117,7 @@ impl BackupWorld {
 
     fn replay_whole_log(&mut self, id: usize) {
         let member = &mut self.members[id];
-        member.process.backlog = Backlog::new(usize::MAX);
+        member.process.backlog = Backlog::new(usize::MAX).into();
         member.replay_log(&self.histories[member.cluster], 0);
     }
 

@@ -1,51 +1,57 @@
-//! Performs the effects of the writers, as `quorate_node::backup` does with threads.
+//! Runs the writers and their jobs, as `quorate_node::backup` does with threads.
 
 use std::mem;
+use std::sync::Arc;
 
 use quorate_backup::{
-    BackupError, BackupJob, CopyUpload, Effect, Exchange, Expiry, Input, MemberRole, Point,
-    Repository, Request, Response, StoreResult,
+    Backlog, BackupError, BackupJob, CopyUpload, Event, MemberRole, MemberView, Point, Progress,
+    Repository, Request, StoreResult,
 };
 use quorate_member::transfer::Sending;
 use quorate_member::{HoldPurpose, StateMachine};
-use quorate_store::TimelineId;
-use quorate_store::{Requester, Values};
+use quorate_store::{Requester, TimelineId, Values};
 
-use super::member::{Call, Confirmation, CopyJob, JobStage, WriterEvent};
+use super::history::MemberLog;
+use super::member::{Confirmation, CopyJob, JobStage};
 use super::raft::member_id;
+use super::task::{Suspension, Task};
 use super::world::BackupWorld;
 use crate::cluster::Barrier;
+use crate::member::SimMember;
 
 impl BackupWorld {
     /// Continues the writer's thread of a member.
     pub(super) fn continue_writer(&mut self, id: usize) {
-        let (now, member) = (self.now, &mut self.members[id]);
-        let (_, event) = mem::replace(&mut member.process.next, (now, WriterEvent::Wake));
-        let input = match event {
-            WriterEvent::Wake => member.process.inbox.pop_front().unwrap_or(Input::Tick),
-            WriterEvent::Call(Call::Sent(request)) => {
-                let (at, call) = self.execute(id, request);
-                self.members[id].process.next = (at, WriterEvent::Call(call));
-                return;
-            }
-            WriterEvent::Call(Call::Returning(response)) => Input::Response(response),
-            WriterEvent::Confirm(barrier, mut wait) => {
-                match self.confirm(id, &barrier, &mut wait) {
-                    Some(true) => Input::Response(Ok(Response::Done)),
-                    Some(false) => Input::Response(Err(no_quorum())),
-                    None => {
-                        self.members[id].process.next =
-                            (now + 1, WriterEvent::Confirm(barrier, wait));
-                        return;
-                    }
-                }
-            }
+        let mut writer = self.members[id].process.writer.take().expect("no thread is running");
+        let Some(at) = self.continue_task(id, &mut writer) else {
+            return self.restart(id);
         };
-        self.step_writer(id, input);
+        let process = &mut self.members[id].process;
+        process.writer = Some(writer);
+        process.wakes_at = at;
+        if mem::take(&mut process.has_ended_round) {
+            self.check_round(id);
+        }
+    }
+
+    /// Runs a thread of a member, and returns when it continues; `None` if it has ended.
+    fn continue_task(&mut self, id: usize, task: &mut Task<Self>) -> Option<u64> {
+        self.running_member = id;
+        loop {
+            match task.resume()? {
+                Suspension::Call(call) => call(self),
+                Suspension::Until(at) => return Some(at),
+            }
+        }
     }
 
     /// Whether the member has caught up with its cluster; `None` while it waits.
-    fn confirm(&mut self, id: usize, barrier: &Barrier, wait: &mut Confirmation) -> Option<bool> {
+    pub(super) fn confirm(
+        &mut self,
+        id: usize,
+        barrier: &Barrier,
+        wait: &mut Confirmation,
+    ) -> Option<bool> {
         if self.raft.is_some() {
             return self.confirm_by_raft(id, barrier, wait);
         }
@@ -75,66 +81,68 @@ impl BackupWorld {
         }
     }
 
-    fn step_writer(&mut self, id: usize, input: Input) {
-        let (now, member) = (self.now, &mut self.members[id]);
-        let real = (self.raft.as_mut()).map(|cluster| &*cluster.running(member_id(id)));
-        let effect = member.step_writer(input, &self.histories[member.cluster], real, now);
-        let backed_up = &mut self.histories[member.cluster].backed_up;
-        *backed_up = member.process.writer.progress().uploaded().max(*backed_up);
-        let wait = Confirmation { began_ms: now, ticket: None };
-        if !self.is_superseded(self.members[id].cluster) {
-            self.record_status(id);
-        }
-        self.members[id].process.next = match effect {
-            Effect::Store(request) => (self.arrival(), WriterEvent::Call(Call::Sent(request))),
-            Effect::CreateFolder(timeline) => {
-                self.bucket.borrow_mut().create_folder(timeline);
-                return self.step_writer(id, Input::Response(Ok(Response::Done)));
-            }
-            Effect::RecordUse(location_use) => {
-                self.members[id].location_use = location_use;
-                return self.step_writer(id, Input::Response(Ok(Response::Done)));
-            }
-            Effect::SearchLog(job, timeline) => {
-                return self.start_job(id, job, JobStage::Search(timeline));
-            }
-            Effect::ReadIndex => (self.arrival(), WriterEvent::Confirm(Barrier::Read, wait)),
-            Effect::Branch(change) => {
-                (self.arrival(), WriterEvent::Confirm(Barrier::Branch(change), wait))
-            }
-            Effect::CheckKey => {
-                let result = self.members[id].check_key().map(|()| Response::Done);
-                self.step_writer(id, Input::Response(result));
-                return self.check_round(id);
-            }
-            Effect::TakeFullCopy(job, timeline) => {
-                self.check_copy_is_due(id);
-                return self.start_job(id, job, JobStage::Propose(wait, timeline));
-            }
-            Effect::Expire(job, expiry) => {
-                let start = Call::Returning(Ok(Response::Done));
-                return self.start_job(id, job, JobStage::Expire(expiry, start));
-            }
-            Effect::Wait(time) if self.members[id].process.inbox.is_empty() => {
-                (now + time.as_millis() as u64, WriterEvent::Wake)
-            }
-            Effect::Wait(_) => (now, WriterEvent::Wake),
-            Effect::Exit => return self.restart(id),
-        };
+    /// In a run with Raft, the member that has the state and the log.
+    fn real(&mut self, id: usize) -> Option<&SimMember> {
+        Some(self.raft.as_mut()?.running(member_id(id)))
     }
 
-    fn start_job(&mut self, id: usize, job: BackupJob, stage: JobStage) {
-        let at = self.arrival();
-        self.members[id].process.jobs.push((at, job, stage));
-        self.step_writer(id, Input::Tick);
+    fn backlog(&mut self, id: usize) -> Arc<Backlog> {
+        let backlog = self.real(id).and_then(|real| real.backlog.clone());
+        backlog.unwrap_or_else(|| self.members[id].process.backlog.clone())
+    }
+
+    pub(super) fn view(&mut self, id: usize) -> MemberView {
+        let backlog = self.backlog(id);
+        let real = self.raft.as_mut().map(|cluster| &*cluster.running(member_id(id)));
+        let member = &self.members[id];
+        let history = &self.histories[member.cluster];
+        let role = member.role(self.now);
+        let state_machine = real.map_or(&member.state_machine, |real| &real.state_machine);
+        MemberView {
+            now: member.process.uptime(self.now),
+            role,
+            applied: Point::of(state_machine, member.wall(self.now)),
+            // If a quarantined member uploads this, restores fail.
+            digest: state_machine.state().digest() ^ u64::from(role == MemberRole::Quarantined),
+            cluster_time: state_machine.time(),
+            has_leader: self.now >= member.isolated_until,
+            cluster_id: history.cluster_id,
+            ancestry: history.ancestry(state_machine),
+            location_use: member.location_use,
+            backed_up: real.map_or(history.backed_up, |real| real.consensus().backed_up()),
+            backlog,
+        }
+    }
+
+    pub(super) fn read_entry(&mut self, id: usize, index: u64) -> Option<(u64, Vec<u8>)> {
+        let backlog = self.backlog(id);
+        if let Some(real) = self.real(id) {
+            return backlog.read(index, &real.values);
+        }
+        let member = &self.members[id];
+        let history = &self.histories[member.cluster];
+        backlog.read(index, &MemberLog { history, reclaimed_index: member.reclaimed_index })
+    }
+
+    pub(super) fn publish(&mut self, id: usize, progress: Progress) {
+        if let Some(real) = self.real(id) {
+            real.uploaded.set(progress.uploaded());
+        }
+        let cluster = self.members[id].cluster;
+        let history = &mut self.histories[cluster];
+        history.backed_up = history.backed_up.max(progress.uploaded());
+        self.members[id].process.progress = progress;
+        if !self.is_superseded(cluster) {
+            self.record_status(id);
+        }
     }
 
     /// When a message that is sent now arrives.
-    fn arrival(&self) -> u64 {
+    pub(super) fn arrival(&self) -> u64 {
         self.now + self.bucket.borrow_mut().latency_ms()
     }
 
-    fn execute(&mut self, id: usize, request: Request) -> (u64, Call) {
+    pub(super) fn execute(&mut self, id: usize, request: Request) -> StoreResult {
         let sender = self.members[id].sender();
         match &request {
             Request::Put(name, _) => {
@@ -159,7 +167,7 @@ impl BackupWorld {
         if let Err(error) = &response {
             self.note(format_args!("member {id}: {error}"));
         }
-        (self.arrival(), Call::Returning(response))
+        response
     }
 
     /// Continues the background thread of a member that has this position.
@@ -180,15 +188,11 @@ impl BackupWorld {
             JobStage::Search(timeline) => {
                 let location = job.attach(Repository(self.client(self.members[id].sender(), true)));
                 let result = location.timeline(timeline).find_missing_entry();
-                self.members[id].process.notify(Input::SearchEnded(job.clone(), result), self.now);
+                self.members[id].process.notify(Event::SearchEnded(job.clone(), result), self.now);
                 None
             }
-            JobStage::Expire(expiry, Call::Sent(request)) => {
-                let (at, call) = self.execute(id, request);
-                Some((at, JobStage::Expire(expiry, call)))
-            }
-            JobStage::Expire(expiry, Call::Returning(response)) => {
-                self.expire(id, &job, expiry, response)
+            JobStage::Expire(mut task) => {
+                self.continue_task(id, &mut task).map(|at| (at, JobStage::Expire(task)))
             }
         };
         if let Some((at, stage)) = next {
@@ -266,31 +270,11 @@ impl BackupWorld {
             Ok(_) => process.last_copy_ms = Some(began_ms),
             Err(_) => self.stats.failed_copies += 1,
         }
-        process.notify(Input::CopyEnded(job.clone(), result), self.now);
-        None
-    }
-
-    fn expire(
-        &mut self,
-        id: usize,
-        job: &BackupJob,
-        mut expiry: Expiry,
-        response: StoreResult,
-    ) -> Option<(u64, JobStage)> {
-        let result = match expiry.step(response) {
-            Ok(Exchange::Send(request)) => {
-                return Some((self.arrival(), JobStage::Expire(expiry, Call::Sent(request))));
-            }
-            Ok(Exchange::Done(())) => Ok(()),
-            Err(error) => Err(error),
-        };
-        let process = &mut self.members[id].process;
-        process.notify(Input::ExpiryEnded(job.clone(), result), self.now);
-        self.audit_oldest();
+        process.notify(Event::CopyEnded(job.clone(), result), self.now);
         None
     }
 }
 
-fn no_quorum() -> BackupError {
+pub(super) fn no_quorum() -> BackupError {
     BackupError::Member("no quorum".into())
 }

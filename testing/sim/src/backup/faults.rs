@@ -2,9 +2,9 @@
 
 use std::mem;
 
-use quorate_backup::{FOLDERS, Input, prefix_of};
+use quorate_backup::{Event, FOLDERS, prefix_of};
 
-use super::member::{BackupMember, Call, JobStage, ORIGINAL_KEY, Process, WriterEvent};
+use super::member::{BackupMember, JobStage, ORIGINAL_KEY, Process};
 use super::plan::{BackupFault, STALL_ROUNDS, StoreFaults};
 use super::world::BackupWorld;
 use crate::tally::Fault;
@@ -38,7 +38,7 @@ impl BackupWorld {
                 self.change_leader(cluster);
             }
             BackupFault::Kill => self.restart(id),
-            BackupFault::Shutdown => self.members[id].process.notify(Input::Stop, self.now),
+            BackupFault::Shutdown => self.members[id].process.notify(Event::Stop, self.now),
             BackupFault::ReclaimedLog => {
                 // The segment with the last entry is never reclaimed.
                 let member = &mut self.members[id];
@@ -81,21 +81,18 @@ impl BackupWorld {
         let member = &mut self.members[id];
         let sender = member.sender();
         let new = Process::new(&self.plan, self.now, member.key_on_disk, self.rng.next());
-        let Process { next, jobs, .. } = mem::replace(&mut member.process, new);
-        // Requests that were already sent may still take effect.
-        if let (_, WriterEvent::Call(Call::Sent(request))) = next {
-            self.bucket.borrow_mut().abandon(request, sender);
-        }
+        let Process { writer, jobs, .. } = mem::replace(&mut member.process, new);
+        let mut tasks: Vec<_> = writer.into_iter().collect();
         for (_, _, stage) in jobs {
             match stage {
-                JobStage::Expire(_, Call::Sent(request)) => {
-                    self.bucket.borrow_mut().abandon(request, sender);
-                }
+                JobStage::Expire(task) => tasks.push(task),
                 JobStage::Copy(copy) => copy.client.is_killed.set(true),
-                JobStage::Expire(_, Call::Returning(_))
-                | JobStage::Propose(..)
-                | JobStage::Search(_) => {}
+                JobStage::Propose(..) | JobStage::Search(_) => {}
             }
+        }
+        // Requests that were already sent may still take effect.
+        for request in tasks.iter().filter_map(|task| task.link.in_flight.take()) {
+            self.bucket.borrow_mut().abandon(request, sender);
         }
     }
 

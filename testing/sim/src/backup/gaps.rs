@@ -1,6 +1,6 @@
 //! What the leader reports about gaps, and a directory whose volume is not mounted.
 
-use quorate_backup::{Gap, Input, Point};
+use quorate_backup::{Event, Gap, Point};
 
 use super::plan::BackupFault;
 use super::run::MAX_CATCH_UP_ROUNDS;
@@ -30,7 +30,7 @@ impl BackupWorld {
         );
         self.repository().acknowledge(gap.id).expect("no faults");
         let leader = self.histories[cluster].leader;
-        self.members[leader].process.notify(Input::GapsChanged, self.now);
+        self.members[leader].process.notify(Event::GapsChanged, self.now);
         let later_gap = self.confirmed_gap(cluster);
         // If a wrong clock has dated a copy, its expiry may look like another loss.
         let has_wrong_clock = self.plan.faults.contains(&BackupFault::ClockJump);

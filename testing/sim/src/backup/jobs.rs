@@ -26,7 +26,7 @@ impl BackupWorld {
                     frames -= u64::from(matches!(stage, JobStage::Copy(_)));
                     *at
                 }
-                None => process.next.0,
+                None => process.wakes_at,
             };
             self.run_until(next);
         }

@@ -4,22 +4,24 @@ use std::collections::VecDeque;
 use std::io;
 use std::path::Path;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_backup::{
-    Backlog, BackupError, BackupJob, BackupWriter, CopyUpload, Effect, Expiry, Input, KeyFile,
-    LocationUse, MemberRole, MemberView, Point, Request, StoreResult, WriterConfig, WriterStatus,
+    Backlog, BackupError, BackupJob, CopyUpload, Event, KeyFile, LocationUse, MemberRole, Progress,
+    WriterConfig, WriterStatus, write_backup,
 };
 use quorate_member::transfer::Sending;
 use quorate_member::{Purged, StateMachine};
-use quorate_store::TimelineId;
-use quorate_store::{UnixMs, Values};
+use quorate_store::{TimelineId, UnixMs};
 
 use super::bucket::{BucketClient, Sender};
-use super::history::{EPOCH_MS, FIRST_INDEX, History, MemberLog};
+use super::history::{EPOCH_MS, FIRST_INDEX, History};
+use super::host::SimHost;
 use super::plan::BackupPlan;
-use crate::cluster::{Barrier, Ticket};
-use crate::member::SimMember;
+use super::task::Task;
+use super::world::BackupWorld;
+use crate::cluster::Ticket;
 
 /// The content of each key file at the start of a run is 32 times this byte.
 pub(super) const ORIGINAL_KEY: u8 = b'a';
@@ -50,24 +52,23 @@ pub(super) struct BackupMember {
 
 /// What a member loses when it restarts.
 pub(super) struct Process {
-    pub(super) writer: BackupWriter,
-    pub(super) backlog: Backlog,
+    /// `None` while it is being resumed.
+    pub(super) writer: Option<Task<BackupWorld>>,
+    /// When the writer continues.
+    pub(super) wakes_at: u64,
+    /// The writer has checked its key, and has not slept since.
+    pub(super) has_ended_round: bool,
+    pub(super) progress: Progress,
+    pub(super) backlog: Arc<Backlog>,
     pub(super) key_file: KeyFile,
-    /// What the writer's thread does next, and when.
-    pub(super) next: (u64, WriterEvent),
-    /// Inputs that wait until the writer is idle.
-    pub(super) inbox: VecDeque<Input>,
+    /// Events that wait until the writer is idle.
+    inbox: VecDeque<Event>,
+    is_idle: bool,
     /// The background threads, and when each continues. The writer has abandoned all but the last.
     pub(super) jobs: Vec<(u64, BackupJob, JobStage)>,
     /// When its last successful full copy began.
     pub(super) last_copy_ms: Option<u64>,
     started_ms: u64,
-}
-
-pub(super) enum WriterEvent {
-    Wake,
-    Call(Call),
-    Confirm(Barrier, Confirmation),
 }
 
 /// A read or an empty command, for which a thread waits.
@@ -77,18 +78,11 @@ pub(super) struct Confirmation {
     pub(super) ticket: Option<Ticket>,
 }
 
-/// A request on its way to the store, or its outcome on the way back.
-pub(super) enum Call {
-    Sent(Request),
-    Returning(StoreResult),
-}
-
-#[allow(clippy::large_enum_variant, reason = "a member has only a few jobs")]
 pub(super) enum JobStage {
     /// Waits for the empty command of a full copy.
     Propose(Confirmation, TimelineId),
     Copy(Box<CopyJob>),
-    Expire(Expiry, Call),
+    Expire(Task<BackupWorld>),
     Search(TimelineId),
 }
 
@@ -104,11 +98,15 @@ impl Process {
     pub(super) fn new(plan: &BackupPlan, now: u64, key: u8, seed: u64) -> Self {
         let key_file = KeyFile::new("key".into());
         key_file.secret(&read_key(key)).expect("the key is valid");
+        let config = WriterConfig { seed, ..plan.writer };
         Self {
-            writer: BackupWriter::new(WriterConfig { seed, ..plan.writer }),
-            backlog: Backlog::new(plan.backlog_entries),
+            writer: Some(Task::new(async move |link| write_backup(config, SimHost { link }).await)),
+            wakes_at: now,
+            has_ended_round: false,
+            progress: Progress::default(),
+            backlog: Arc::new(Backlog::new(plan.backlog_entries)),
             key_file,
-            next: (now, WriterEvent::Wake),
+            is_idle: false,
             inbox: VecDeque::new(),
             jobs: Vec::new(),
             last_copy_ms: None,
@@ -116,16 +114,28 @@ impl Process {
         }
     }
 
-    /// Passes an input to the writer, as soon as that is idle.
-    pub(super) fn notify(&mut self, input: Input, now: u64) {
-        self.inbox.push_back(input);
-        if let (at, WriterEvent::Wake) = &mut self.next {
-            *at = now;
+    /// Passes an event to the writer, as soon as that is idle.
+    pub(super) fn notify(&mut self, event: Event, now: u64) {
+        self.inbox.push_back(event);
+        if self.is_idle {
+            self.wakes_at = now;
         }
     }
 
+    /// Lets the writer wait for an event, and returns until when.
+    pub(super) fn idle(&mut self, now: u64, timeout: Duration) -> u64 {
+        self.is_idle = true;
+        if self.inbox.is_empty() { now + timeout.as_millis() as u64 } else { now }
+    }
+
+    /// Ends that wait.
+    pub(super) fn wake(&mut self) -> Option<Event> {
+        self.is_idle = false;
+        self.inbox.pop_front()
+    }
+
     /// The monotonic clock, which restarts with each process.
-    fn uptime(&self, now: u64) -> Duration {
+    pub(super) fn uptime(&self, now: u64) -> Duration {
         Duration::from_millis(now - self.started_ms)
     }
 }
@@ -172,8 +182,7 @@ impl BackupMember {
     }
 
     pub(super) fn status(&self, now: u64) -> WriterStatus {
-        let progress = self.process.writer.progress();
-        progress.status(self.process.uptime(now), self.wall(now))
+        self.process.progress.status(self.process.uptime(now), self.wall(now))
     }
 
     /// Applies all committed entries. Returns false if the member is isolated.
@@ -197,39 +206,6 @@ impl BackupMember {
             let batch = std::slice::from_ref(&history.entry(index).committed);
             self.process.backlog.add(batch);
         }
-    }
-
-    /// In a run with Raft, `real` has the state and the log.
-    pub(super) fn step_writer(
-        &mut self,
-        input: Input,
-        history: &History,
-        real: Option<&SimMember>,
-        now: u64,
-    ) -> Effect {
-        let (role, reclaimed_index) = (self.role(now), self.reclaimed_index);
-        let log = MemberLog { history, reclaimed_index };
-        let state_machine = real.map_or(&self.state_machine, |real| &real.state_machine);
-        let view = MemberView {
-            now: self.process.uptime(now),
-            role,
-            applied: Point::of(state_machine, self.wall(now)),
-            // If a quarantined member uploads this, restores fail.
-            digest: state_machine.state().digest() ^ u64::from(role == MemberRole::Quarantined),
-            cluster_time: state_machine.time(),
-            has_leader: now >= self.isolated_until,
-            cluster_id: history.cluster_id,
-            ancestry: history.ancestry(state_machine),
-            location_use: self.location_use,
-            backed_up: real.map_or(history.backed_up, |real| real.consensus().backed_up()),
-            backlog: (real.and_then(|real| real.backlog.as_ref())).unwrap_or(&self.process.backlog),
-            log: real.map_or(&log as &dyn Values, |real| &real.values),
-        };
-        let effect = self.process.writer.step(input, &view);
-        if let Some(real) = real {
-            real.uploaded.set(self.process.writer.progress().uploaded());
-        }
-        effect
     }
 }
 

@@ -1,6 +1,6 @@
 //! The phases of a run: writes with faults, catching up without them, and then one more incident.
 
-use quorate_backup::{Input, MemberRole, RecoveryTarget, verify};
+use quorate_backup::{Event, MemberRole, RecoveryTarget, verify};
 
 use super::audit::empty_journal;
 use super::bucket::MAX_LATE_ROUNDS;
@@ -65,7 +65,7 @@ impl BackupWorld {
             let threads = awake.flat_map(|(id, member)| {
                 let jobs = member.process.jobs.iter().enumerate();
                 let jobs = jobs.map(move |(position, (at, ..))| (*at, id, Some(position)));
-                jobs.chain([(member.process.next.0, id, None)])
+                jobs.chain([(member.process.wakes_at, id, None)])
             });
             let (at, id, job) = threads.min().unwrap_or((u64::MAX, 0, None));
             if self.raft.is_some() && self.now < at.min(end) {
@@ -231,7 +231,7 @@ impl BackupWorld {
         let verified = verify(&self.repository(), &mut empty_journal()).expect("no faults");
         assert!(!verified.problems.is_empty(), "BACKUP-1: not noticed");
         let leader = self.histories[self.owner().expect("it has caught up")].leader;
-        self.members[leader].process.notify(Input::Damaged(verified.intact_from), self.now);
+        self.members[leader].process.notify(Event::Damaged(verified.intact_from), self.now);
         self.catch_up();
         self.audit(1);
     }

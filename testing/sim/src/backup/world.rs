@@ -28,6 +28,8 @@ pub(super) struct BackupWorld {
     pub(super) raft: Option<Cluster>,
     /// The members of all clusters.
     pub(super) members: Vec<BackupMember>,
+    /// The position of the member whose thread is running.
+    pub(super) running_member: usize,
     /// The periods that were called restorable: from the index of a full copy to the last index,
     /// and the last time.
     pub(super) promises: BTreeMap<u64, (u64, u64)>,
@@ -73,6 +75,7 @@ impl BackupWorld {
             histories,
             raft: None,
             members,
+            running_member: 0,
             promises: BTreeMap::new(),
             is_damaged: false,
             is_damage_recent: false,

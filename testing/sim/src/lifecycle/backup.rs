@@ -1,15 +1,18 @@
 //! The backup of a cluster that a disaster strikes. Each round of its writer runs at once.
 
+use std::future::pending;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use quorate_backup::{
-    Backlog, BackupWriter, CopyUpload, Effect, Input, LocationUse, MemberRole, MemberView, Point,
-    Repository, Response, WriterConfig,
+    AsyncStore, Backlog, BackupError, BackupJob, CopyUpload, Event, Host, LocationUse, MemberRole,
+    MemberView, Point, Progress, Repository, Request, StoreResult, Work, WriterConfig,
+    write_backup,
 };
 use quorate_log::scan;
 use quorate_member::transfer::Sending;
 use quorate_member::{Committed, DiskValues, HoldPurpose, StateMachine};
-use quorate_store::{MemberChange, Operation, UnixMs, ValueAt, Values as _};
+use quorate_store::{MemberChange, Operation, TimelineId, UnixMs, ValueAt, Values as _};
 
 use super::host;
 use super::object_store::StoreFault;
@@ -38,7 +41,7 @@ impl Site {
     }
 
     /// The leader of these hosts, once its disk shows all that was committed before this call. That
-    /// is what [`Effect::ReadIndex`] gives a real writer.
+    /// is what [`Host::read_index`] gives a real writer.
     pub(super) fn current_leader(&mut self, hosts: &[usize]) -> usize {
         let leader = self.commit(hosts, &Operation::Tick);
         let read_index = self.hosts[leader].member().state_machine.applied().0;
@@ -106,7 +109,7 @@ impl Site {
         let repository = Repository(self.promise().store.clone());
         self.promise().backup = Some(repository.clone());
         let ancestry = state_machine.ancestry().clone();
-        let mut member = MemberView {
+        let member = MemberView {
             now: Duration::ZERO,
             role: MemberRole::Leader,
             applied: Point::of(&state_machine, UnixMs(self.now_ms)),
@@ -117,31 +120,24 @@ impl Site {
             ancestry: ancestry.clone(),
             location_use: LocationUse::None,
             backed_up: 0,
-            backlog: &backlog(&values, state_machine.applied().0),
-            log: &values,
+            backlog: backlog(&values, state_machine.applied().0).into(),
         };
         let config = WriterConfig { object_bytes: 2_048, ..WriterConfig::default() };
-        let (mut writer, mut input) = (BackupWriter::new(config), Input::Tick);
-        loop {
-            input = match writer.step(input, &member) {
-                Effect::Store(request) => Input::Response(repository.0.execute(request)),
-                Effect::ReadIndex | Effect::CheckKey => Input::Response(Ok(Response::Done)),
-                Effect::RecordUse(location_use) => {
-                    member.location_use = location_use;
-                    Input::Response(Ok(Response::Done))
-                }
-                Effect::CreateFolder(_) => unreachable!("the location is an object store"),
-                Effect::Branch(change) => return Some(change),
-                Effect::TakeFullCopy(_, timeline) => {
-                    let repository = repository.timeline(timeline);
-                    let upload =
-                        CopyUpload::new(repository, member.applied, member.digest, 1 << 16);
-                    break copy(upload, &mut state_machine, &values);
-                }
-                Effect::Expire(..) | Effect::SearchLog(..) | Effect::Wait(_) | Effect::Exit => {
-                    break;
-                }
-            };
+        let mut outcome = RoundOutcome::default();
+        let host = OneRound {
+            member: member.clone(),
+            location: repository.clone(),
+            log: &values,
+            outcome: &mut outcome,
+        };
+        write_backup(config, host).now_or_never();
+        if outcome.branch.is_some() {
+            return outcome.branch;
+        }
+        if let Some(timeline) = outcome.copy_to {
+            let folder = repository.timeline(timeline);
+            let upload = CopyUpload::new(folder, member.applied, member.digest, 1 << 16);
+            copy(upload, &mut state_machine, &values);
         }
         let catalog = repository.of_cluster(&ancestry).and_then(|backup| backup.catalog());
         let period = catalog.ok().and_then(|catalog| catalog.periods().pop());
@@ -150,6 +146,70 @@ impl Site {
             self.promise().backed_up = (keys_of(&state_machine), cluster_id);
         }
         None
+    }
+}
+
+/// A host that suspends its writer for good after one round, or at a branch.
+struct OneRound<'a> {
+    member: MemberView,
+    location: Repository,
+    log: &'a DiskValues<SimDisk>,
+    outcome: &'a mut RoundOutcome,
+}
+
+/// What the writer has asked for.
+#[derive(Default)]
+struct RoundOutcome {
+    branch: Option<MemberChange>,
+    /// The timeline that needs a full copy.
+    copy_to: Option<TimelineId>,
+}
+
+impl AsyncStore for OneRound<'_> {
+    async fn execute(&mut self, request: Request) -> StoreResult {
+        self.location.execute(request).await
+    }
+}
+
+impl Host for OneRound<'_> {
+    async fn view(&mut self) -> MemberView {
+        self.member.clone()
+    }
+
+    async fn read_entry(&mut self, index: u64) -> Option<(u64, Vec<u8>)> {
+        self.member.backlog.read(index, self.log)
+    }
+
+    async fn publish(&mut self, _: &Progress) {}
+
+    async fn create_folder(&mut self, _: TimelineId) -> Result<(), BackupError> {
+        unreachable!("the location is an object store")
+    }
+
+    async fn record_use(&mut self, location_use: LocationUse) -> Result<(), BackupError> {
+        self.member.location_use = location_use;
+        Ok(())
+    }
+
+    async fn read_index(&mut self) -> Result<(), BackupError> {
+        Ok(())
+    }
+
+    async fn branch(&mut self, change: MemberChange) -> Result<(), BackupError> {
+        self.outcome.branch = Some(change);
+        pending().await
+    }
+
+    async fn check_key(&mut self) -> Result<(), BackupError> {
+        Ok(())
+    }
+
+    async fn start_job(&mut self, _: BackupJob, timeline: TimelineId, work: Work) {
+        self.outcome.copy_to = matches!(work, Work::FullCopy).then_some(timeline);
+    }
+
+    async fn wait(&mut self, _: Duration) -> Option<Event> {
+        pending().await
     }
 }
 

@@ -116,7 +116,7 @@ impl SimMember {
         };
         let may_be_torn = disk.take_damage();
         assert!(may_be_torn || opened.recovered.torn.is_none(), "LOG-8: a clean end looks torn");
-        let backlog = plan.backlog_entries.map(Backlog::new);
+        let backlog = plan.backlog_entries.map(Backlog::new).map(std::sync::Arc::new);
         backlog.iter().for_each(|backlog| backlog.add(&entries));
         let recovered = opened.recovered.entries.iter().cloned();
         entries.extend(recovered.map(Committed::from));
