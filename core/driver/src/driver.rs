@@ -9,7 +9,7 @@ use quorate_member::{
     NotDone, Purged, Quarantine, Reclaim, Reclaimed, StateMachine, Task, Walk,
 };
 use quorate_planted::{planted, test_assert};
-use quorate_store::{Alarm, AlarmBy, AlarmKind, LastWrites, Operation};
+use quorate_store::{Alarm, AlarmBy, AlarmKind, Comparison, Operation};
 
 use crate::connections::Connections;
 use crate::growth::Growth;
@@ -762,20 +762,27 @@ impl Driver {
     }
 }
 
-/// FORK-1 for a member that is so far behind that the leader cannot compare their logs: a later
-/// state must have this one's last writes.
+/// FORK-1 for a member that is so far behind that the leader cannot compare their logs.
 fn check_history(host: &mut impl Host, received: &StateMachine) -> Result<(), Halt> {
-    let (local_applied, writes) =
-        host.read(|local| (local.applied(), LastWrites::of(local.store())));
-    let (local_index, local_term) = local_applied;
-    let (index, term) = received.applied();
-    // Within one history, terms never decrease.
-    let is_rolled_back = index <= local_index && term > local_term;
-    // A state that is known to differ, or that an entry has changed in part, proves nothing else.
+    // The store of a quarantined member proves nothing. Its epochs come from its log, so they do.
     let is_trusted = host.member(|member, _| member.consensus().quarantine().is_none());
-    let lacks_writes = index >= local_index && writes.are_missing_from(received.store());
-    if is_rolled_back || is_trusted && lacks_writes {
+    if host.read(|local| is_fork(local, received, is_trusted)) {
+        let (index, term) = received.applied();
         return Err(Halt::Contradiction { index, term });
     }
     Ok(())
+}
+
+fn is_fork(local: &StateMachine, received: &StateMachine, is_trusted: bool) -> bool {
+    let (local_index, local_term) = local.applied();
+    let (index, term) = received.applied();
+    let comparison = local.ancestry().compare(received.ancestry());
+    // Along one log, terms never decrease.
+    if comparison.is_conflict() || index <= local_index && term > local_term {
+        return true;
+    }
+    let write = local.store().newest_write();
+    let lacks_write = is_trusted && write.is_some_and(|write| received.store().lacks_write(write));
+    // An older state is harmless: this member has caught up meanwhile, or replays its log on it.
+    index >= local_index && (comparison == Comparison::Extends || lacks_write)
 }

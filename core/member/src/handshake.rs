@@ -51,7 +51,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_log::Identity;
 use quorate_planted::{planted, test_assert};
 use quorate_store::command::FORMAT;
-use quorate_store::{MemberInfo, Membership, Refusal, Relation, Role, StorageId, Timeline};
+use quorate_store::{
+    Ancestry, Comparison, MemberInfo, Membership, Refusal, Role, StorageId, Timeline,
+};
 
 use self::addresses::{Addresses, with_hints};
 pub use self::announcement::Announcement;
@@ -582,14 +584,14 @@ impl Handshake {
         }
         let Some(ours) = view.timeline() else { return Ok(()) };
         let Some((id, root)) = theirs.timeline else { return Ok(()) };
-        // Either member may not have applied a branch yet.
-        match ours.relation(&Timeline { root, ..Timeline::new(id) }) {
-            Relation::Same | Relation::Branch => Ok(()),
-            Relation::Replaces(_)
-            | Relation::ReplacedBy
-            | Relation::Sibling
-            | Relation::Unrelated => Err(PeerRefusal::Timeline { ours: ours.id, theirs: id }),
+        // A hello has no epochs, so it shows no fork. A member that has diverged is admitted, learns
+        // that from the leader's log or state, and stops (FORK-1).
+        let timeline = Some(Timeline { root, ..Timeline::new(id) });
+        let past = Ancestry { timeline, ..Ancestry::default() };
+        if past.compare(view.state_machine.ancestry()) == Comparison::Separate {
+            return Err(PeerRefusal::Timeline { ours: ours.id, theirs: id });
         }
+        Ok(())
     }
 
     /// Compares the sender with the state's record of it. Returns its directory and incarnation.

@@ -234,6 +234,12 @@ impl StateMachine {
         self.state.ancestry()
     }
 
+    /// The length of its last command in the upper half, and that command's CRC32C in the lower
+    /// one; 0 if they are unknown.
+    pub fn fingerprint(&self) -> u64 {
+        self.fingerprint
+    }
+
     /// See [`ReplicatedState::store`].
     pub fn store(&self) -> &Store {
         self.state.store()

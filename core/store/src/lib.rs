@@ -166,7 +166,6 @@ mod format;
 mod history;
 mod key;
 mod key_set;
-mod last_writes;
 mod lease;
 mod lease_times;
 mod load;
@@ -176,6 +175,7 @@ mod membership;
 mod memory;
 pub mod mirror;
 mod obsolete;
+mod past;
 mod path;
 mod permit;
 mod quota;
@@ -206,7 +206,6 @@ pub use forecast::{MemoryForecast, MemoryGrowth};
 pub use history::{Change, KeyKind, Position};
 pub use key::Key;
 pub use key_set::KeySet;
-pub use last_writes::LastWrites;
 pub use lease::{Lease, LeaseTime};
 pub use lease_times::LeaseTimes;
 pub use load::{Loader, key_versions};
@@ -215,6 +214,7 @@ pub use membership::Membership;
 pub use memory::{
     CHANGE_MEMORY_BYTES, LEASE_COPY_MEMORY_BYTES, LEASE_TIMER_MEMORY_BYTES, key_memory_bytes,
 };
+pub use past::Comparison;
 pub use quorate_memory::Refusal as MemoryRefusal;
 pub use range::{Bounds, KeyEnd, KeyRange};
 pub use read::{RangeRows, ReadError, Row};
@@ -223,8 +223,7 @@ pub use revision::{ClusterTime, Revision, UnixMs};
 pub use state::ReplicatedState;
 pub use store::{KeyValue, Store};
 pub use timeline::{
-    Ancestor, Ancestry, Epoch, Epochs, Ownership, Predecessors, Relation, Replaced, Timeline,
-    TimelineId,
+    Ancestor, Ancestry, Epoch, Epochs, Predecessors, Relation, Replaced, Timeline, TimelineId,
 };
 pub use value::{
     BytesError, CorruptValue, InlineValue, LogPosition, UnsyncedValue, Value, ValueAt, ValueError,

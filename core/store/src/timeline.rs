@@ -5,7 +5,7 @@
 //! Cluster ids cannot name timelines, because equal settings give equal ids.
 //!
 //! A copied or rolled-back machine has the same timeline as its original. Only their [`Epochs`]
-//! differ, once either has started again.
+//! differ, once either has started again. [`Ancestry::compare`] compares both.
 //!
 //! TIMELINE-1: a state has a timeline before its first client's write takes effect.
 //! TIMELINE-2: only clients' writes raise [`Ancestry::client_writes`].
@@ -17,7 +17,6 @@ use alloc::vec::Vec;
 use core::fmt;
 use core::str::FromStr;
 
-use quorate_planted::planted;
 use sha2::{Digest as _, Sha256};
 
 use crate::codec::{DecodeError, Read, Wire, Write};
@@ -28,7 +27,7 @@ const ID_BITS: u64 = 0xc << 60;
 /// The number of ancestors that a timeline remembers.
 const MAX_ANCESTORS: usize = 64;
 /// The number of epochs that a state remembers.
-const MAX_EPOCHS: usize = 128;
+pub(crate) const MAX_EPOCHS: usize = 128;
 
 /// The part of the replicated state that tells its past from that of other clusters.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -112,27 +111,17 @@ pub enum Relation {
 /// The commands of one Raft term. Copies of a cluster use the same terms for different commands.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Epoch {
-    term: u64,
+    /// Its Raft term.
+    pub term: u64,
     /// A hash of its first command, which has a request id and a time.
-    fingerprint: u64,
+    pub(crate) fingerprint: u64,
     /// The log index of its last command so far; 0 if the log has had none.
-    last_index: u64,
+    pub last_index: u64,
 }
 
 /// The last 128 epochs of a log, oldest first. A term without commands has none.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct Epochs(Vec<Epoch>);
-
-/// Whether a position in some log belongs to this one.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Ownership {
-    /// It does.
-    Own,
-    /// Another cluster has written it.
-    Foreign,
-    /// Nothing shows either.
-    Unknown,
-}
+pub struct Epochs(pub(crate) Vec<Epoch>);
 
 impl Ancestry {
     /// Approximate memory, in bytes.
@@ -149,20 +138,9 @@ impl Ancestry {
     /// That is usually a member's `Publish`, which has the random id of its directory.
     #[inline]
     pub(crate) fn begin_command(&mut self, index: u64, term: u64, command: &[u8]) {
-        match self.epochs.0.last_mut() {
-            Some(epoch) if epoch.term == term => epoch.last_index = index,
-            Some(_) | None => self.begin_epoch(index, term, command),
-        }
-    }
-
-    #[cold]
-    fn begin_epoch(&mut self, index: u64, term: u64, command: &[u8]) {
-        let fingerprint = hash(command);
-        if self.epochs.0.len() == MAX_EPOCHS {
-            self.epochs.0.remove(0);
-        }
-        self.epochs.0.push(Epoch { term, fingerprint, last_index: index });
-        self.timeline.get_or_insert_with(|| Timeline::new(TimelineId(fingerprint | ID_BITS)));
+        self.epochs.append(index, term, command);
+        let id = TimelineId(self.epochs.last().fingerprint | ID_BITS);
+        self.timeline.get_or_insert_with(|| Timeline::new(id));
     }
 
     /// Begins the timeline `id`, unless an earlier command has already branched from `parent`.
@@ -205,7 +183,7 @@ impl Timeline {
         Self { id, root: id, ..Self::default() }
     }
 
-    /// How this timeline is related to `other`.
+    /// Which of the two replaces the other. To compare their writes, use [`Ancestry::compare`].
     pub fn relation(&self, other: &Self) -> Relation {
         if self.id == other.id {
             return Relation::Same;
@@ -249,25 +227,29 @@ impl Epochs {
         self.0.last().copied().unwrap_or_default()
     }
 
-    /// Compares this log with the [`Self::last`] of another one at some time. The last epoch of
-    /// this log counts as unfinished.
-    pub fn ownership(&self, position: Epoch) -> Ownership {
-        if position.last_index == 0 {
-            return Ownership::Unknown;
+    /// Adds a command. The caller must not skip the first or the last command of a term.
+    #[inline]
+    pub fn append(&mut self, index: u64, term: u64, command: &[u8]) {
+        match self.0.last_mut() {
+            Some(epoch) if epoch.term == term => epoch.last_index = index,
+            Some(_) | None => self.begin(index, term, command),
         }
-        if planted!(TakesRollbackForGap) {
-            return Ownership::Unknown;
+    }
+
+    #[cold]
+    fn begin(&mut self, index: u64, term: u64, command: &[u8]) {
+        if self.0.len() == MAX_EPOCHS {
+            self.0.remove(0);
         }
-        for (number, epoch) in self.0.iter().enumerate() {
-            if (epoch.term, epoch.fingerprint) != (position.term, position.fingerprint) {
-                continue;
-            }
-            let is_unfinished = number + 1 == self.0.len();
-            let is_within = is_unfinished || position.last_index <= epoch.last_index;
-            return if is_within { Ownership::Own } else { Ownership::Foreign };
-        }
-        let is_forgotten = self.0.len() == MAX_EPOCHS && position.term < self.0[0].term;
-        if is_forgotten { Ownership::Unknown } else { Ownership::Foreign }
+        self.0.push(Epoch { term, fingerprint: hash(command), last_index: index });
+    }
+}
+
+impl From<Epoch> for Ancestry {
+    /// The past of a log of which only [`Epochs::last`] is known.
+    fn from(last: Epoch) -> Self {
+        let epochs = (last.last_index > 0).then_some(last).into_iter().collect();
+        Self { epochs: Epochs(epochs), ..Self::default() }
     }
 }
 
@@ -326,37 +308,10 @@ wire! { struct Epoch { term, fingerprint, last_index } }
 mod tests {
     use super::*;
 
-    /// A log with two commands in each of these terms. `side` tells copies apart.
-    fn extend(ancestry: &mut Ancestry, terms: core::ops::Range<u64>, side: u8) {
-        for term in terms {
-            for _ in 0..2 {
-                ancestry.begin_command(ancestry.epochs.last().last_index + 1, term, &[side]);
-            }
-        }
-    }
-
-    #[test]
-    fn a_rolled_back_log_owns_only_what_precedes_the_rollback() {
-        let mut original = Ancestry::default();
-        extend(&mut original, 2..3, 0);
-        let mut copy = original.clone();
-        let common = original.epochs.last();
-        extend(&mut original, 2..3, 0);
-        let same_term = original.epochs.last();
-        extend(&mut original, 3..4, 1);
-        extend(&mut copy, 3..9, 2);
-        assert_eq!(copy.timeline, original.timeline);
-        assert_eq!(copy.epochs.ownership(common), Ownership::Own);
-        assert_eq!(copy.epochs.ownership(same_term), Ownership::Foreign);
-        assert_eq!(copy.epochs.ownership(original.epochs.last()), Ownership::Foreign);
-        extend(&mut copy, 9..9 + MAX_EPOCHS as u64, 2);
-        assert_eq!(copy.epochs.ownership(common), Ownership::Unknown);
-    }
-
     #[test]
     fn a_repeated_branch_takes_effect_once() {
         let mut ancestry = Ancestry::default();
-        extend(&mut ancestry, 2..3, 0);
+        ancestry.begin_command(3, 2, b"first");
         let parent = ancestry.timeline.clone().unwrap();
         ancestry.branch(parent.id, TimelineId(1), 7, 3);
         ancestry.branch(parent.id, TimelineId(2), 9, 4);

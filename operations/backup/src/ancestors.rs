@@ -5,7 +5,7 @@
 //!
 //! FOLDER-6: the ancestors of a cluster have only writes that have led to its state.
 
-use quorate_store::{Ancestor, Ancestry, Ownership, Revision};
+use quorate_store::{Ancestor, Ancestry, Revision};
 
 use crate::error::BackupError;
 use crate::repository::Repository;
@@ -34,7 +34,7 @@ impl Repository {
         // The leader may not have noticed a fork yet.
         if let Some(folder) = timelines.get(timeline.id)
             && folder.last_index() > 0
-            && folder.ownership(ancestry) != Ownership::Own
+            && !folder.compare(ancestry).is_same_log()
         {
             return Err(BackupError::Unproven(timeline.id));
         }

@@ -1,6 +1,7 @@
 //! The contents of a repository, as far as the names of its objects describe them.
 
-use quorate_store::{Ancestry, Epoch};
+use quorate_planted::planted;
+use quorate_store::{Ancestry, Comparison, Epoch};
 
 use crate::object::{FULL, LOG, PARTS, Response, name};
 use crate::point::Point;
@@ -14,6 +15,23 @@ pub(crate) struct UploadEnd {
     pub(crate) client_writes: u64,
     /// The position of its last command, which shows whose state it is.
     pub(crate) epoch: Epoch,
+}
+
+impl UploadEnd {
+    /// How the commands up to this upload relate to those of a state.
+    pub(crate) fn compare(&self, state: &Ancestry) -> Comparison {
+        if planted!(TakesRollbackForGap) {
+            return Comparison::Unknown;
+        }
+        Ancestry::from(self.epoch).compare(state)
+    }
+
+    /// Whether a copy of the cluster has written it, or the cluster itself before a rollback. A
+    /// leader has all commands that its cluster has uploaded, so a later upload is foreign, too.
+    pub(crate) fn is_foreign_to(&self, leader: &Ancestry) -> bool {
+        self.compare(leader).is_conflict()
+            || self.epoch.last_index > leader.epochs.last().last_index
+    }
 }
 
 /// A complete and verified copy of a state.

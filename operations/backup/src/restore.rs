@@ -14,8 +14,7 @@ use quorate_log::{CopiedValue, Disk, EntryAt, Journal, LogError};
 use quorate_member::{Committed, DiskValues, Halt, Purged, Recipients, StateMachine};
 use quorate_planted::planted;
 use quorate_store::{
-    BytesError, Command, Head, LeaseTime, Ownership, Relation, Revision, Store, UnixMs, ValueAt,
-    Values,
+    BytesError, Command, Comparison, Head, LeaseTime, Revision, Store, UnixMs, ValueAt, Values,
 };
 
 use crate::BackupError::{Corrupt, NotCovered, Older, Unconvertible};
@@ -282,13 +281,14 @@ impl<'a, D: Disk> Recovery<'a, D> {
     fn check_reader(&self, state_machine: &StateMachine, name: &str) -> Result<(), BackupError> {
         let Some(reader) = &self.catalog.reader else { return Ok(()) };
         let state = state_machine.ancestry();
-        let (Some(theirs), Some(ours)) = (&state.timeline, &reader.timeline) else { return Ok(()) };
         if planted!(ReadsWritesOfCopy) {
             return Ok(());
         }
-        if matches!(ours.relation(theirs), Relation::Same | Relation::Branch)
-            && reader.epochs.ownership(state.epochs.last()) == Ownership::Foreign
-        {
+        let comparison = state.compare(reader);
+        // The reader's leader may have written since, but a later term may be that of a copy.
+        let is_later = state.epochs.last().term > reader.epochs.last().term;
+        // An ancestor's log is separate.
+        if matches!(comparison, Comparison::DivergesAt(_)) || comparison.is_same_log() && is_later {
             return Err(BackupError::corrupt(name, "a copy of this cluster has written it"));
         }
         Ok(())

@@ -16,7 +16,7 @@
 //!     or an object that is damaged or only a name, causes no branch.
 
 use quorate_planted::planted;
-use quorate_store::{Ownership, TimelineId, Value};
+use quorate_store::{TimelineId, Value};
 
 use crate::catalog::{Catalog, FullCopy, LogChunk, UploadEnd};
 use crate::error::BackupError;
@@ -155,14 +155,16 @@ impl<H: Host> OwnFolder<'_, H> {
                 chunks.truncate(middle);
                 continue;
             };
-            match (ownership(&chunk, &entries, &self.session.member), entries.upload_end(&chunk)) {
-                (Ownership::Own, Some(end)) => {
+            let member = &self.session.member;
+            match entries.upload_end(&chunk) {
+                _ if has_other_entries(&chunk, &entries, member) => chunks.truncate(middle),
+                Some(end) if end.compare(&member.ancestry).is_same_log() => {
                     common = Some(end);
                     chunks.drain(..=middle);
                 }
+                Some(_) => chunks.truncate(middle),
                 // It is only a part of an upload, so its neighbours decide.
-                (Ownership::Own | Ownership::Unknown, None) => drop(chunks.remove(middle)),
-                (Ownership::Unknown, Some(_)) | (Ownership::Foreign, _) => chunks.truncate(middle),
+                None => drop(chunks.remove(middle)),
             }
         }
         Ok(common)
@@ -220,8 +222,7 @@ fn has_foreign_end(catalog: &Catalog, recorded: Option<UploadEnd>, member: &Memb
         return true;
     }
     recorded.is_some_and(|upload| {
-        upload.point.index > member.applied.index
-            || member.ancestry.epochs.ownership(upload.epoch) == Ownership::Foreign
+        upload.point.index > member.applied.index || upload.is_foreign_to(&member.ancestry)
     })
 }
 
@@ -242,20 +243,17 @@ fn is_foreign(
     applied_index: u64,
     member: &MemberView,
 ) -> bool {
-    chunk.end.index > applied_index || ownership(chunk, entries, member) == Ownership::Foreign
+    // Equal entries are not enough: copies begin a term with the same empty one.
+    chunk.end.index > applied_index
+        || has_other_entries(chunk, entries, member)
+        || entries.upload_end(chunk).is_some_and(|end| end.is_foreign_to(&member.ancestry))
 }
 
-/// Whether a chunk belongs to the member's past, by the entries that it still has, and by its
-/// epochs.
-fn ownership(chunk: &LogChunk, entries: &LogEntries, member: &MemberView) -> Ownership {
-    for (index, (term, command)) in (chunk.first..).zip(&entries.entries) {
-        if let Some((local_term, at)) = member.backlog.get(index)
-            && (*term != local_term || !Value::verifies(&at, command))
-        {
-            return Ownership::Foreign;
-        }
-    }
-    // Equal entries are not enough: copies begin a term with the same empty one.
-    let epoch = entries.upload_end(chunk).map(|end| end.epoch);
-    epoch.map_or(Ownership::Unknown, |epoch| member.ancestry.epochs.ownership(epoch))
+/// Compares a chunk with the entries that the member still has. Only they show a copy of a leader's
+/// memory, which has the same epoch.
+fn has_other_entries(chunk: &LogChunk, entries: &LogEntries, member: &MemberView) -> bool {
+    (chunk.first..).zip(&entries.entries).any(|(index, (term, command))| {
+        let local = member.backlog.get(index);
+        local.is_some_and(|(local_term, at)| *term != local_term || !Value::verifies(&at, command))
+    })
 }

@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 
 use quorate_planted::planted;
 use quorate_store::{
-    Ancestry, Ownership, Predecessors, Relation, Replaced, Revision, Timeline, TimelineId,
+    Ancestry, Comparison, Predecessors, Relation, Replaced, Revision, Timeline, TimelineId,
 };
 
 use crate::catalog::{Catalog, UploadEnd};
@@ -141,10 +141,9 @@ impl Folder {
         self.client_writes() > self.timeline.inherited_writes
     }
 
-    /// Whether its last upload belongs to the past of the state with this ancestry.
-    pub fn ownership(&self, ancestry: &Ancestry) -> Ownership {
-        let epoch = self.last_upload.map(|upload| upload.epoch);
-        epoch.map_or(Ownership::Unknown, |epoch| ancestry.epochs.ownership(epoch))
+    /// How the commands up to its last upload relate to those of a state.
+    pub fn compare(&self, state: &Ancestry) -> Comparison {
+        self.last_upload.map_or(Comparison::Unknown, |upload| upload.compare(state))
     }
 
     /// Whether `successor` replaces it, and no client has written to it since.

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use quorate_backup::{Folder, Timelines};
 use quorate_planted::planted;
-use quorate_store::{Ancestor, Ancestry, Ownership, Replaced, Timeline};
+use quorate_store::{Ancestor, Ancestry, Comparison, Replaced, Timeline};
 
 use crate::source::Source;
 
@@ -43,12 +43,10 @@ pub(crate) fn is_closed(folder: &Folder, location: &Timelines, sources: &[Source
 /// Whether a state has all writes that a folder is known to have had.
 pub(crate) fn has_all_writes(state: &Ancestry, folder: &Folder) -> bool {
     let is_same = state.timeline.as_ref().is_some_and(|timeline| timeline.id == folder.id());
-    let is_past = match folder.ownership(state) {
-        Ownership::Own => true,
-        Ownership::Unknown => is_same,
-        Ownership::Foreign => false,
-    };
-    is_past && state.client_writes >= folder.client_writes()
+    let comparison = folder.compare(state);
+    // Without writes of its own, a folder has only those with which its timeline has begun.
+    let is_unused = comparison == Comparison::Unknown && is_same && !folder.has_own_writes();
+    (comparison.is_same_log() || is_unused) && state.client_writes >= folder.client_writes()
 }
 
 /// What a new cluster replaces if it gives up these timelines, each with its clients' writes.
@@ -85,7 +83,7 @@ pub(crate) fn ancestors(
     let Some(timeline) = &state.timeline else { return Vec::new() };
     let mut last_revision = timeline.first_revision;
     if let Some(folder) = location.and_then(|location| location.get(timeline.id))
-        && folder.ownership(state) == Ownership::Own
+        && folder.compare(state).is_same_log()
     {
         last_revision = folder.last_upload().revision;
     }

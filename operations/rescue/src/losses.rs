@@ -122,43 +122,7 @@ impl Losses<'_> {
         let revision = self.rebuilt.state_machine.store().revision();
         let mut cut_off = Items::lost(format!("the log is damaged after revision {revision}"));
         self.add_cut_off(&mut cut_off, self.chosen, |_| true)?;
-        let mut unmatched = Items::lost("only a damaged log has it, and the others have diverged");
-        for position in &self.chosen.sources {
-            self.add_unmatched_puts(&mut unmatched, *position)?;
-        }
-        Ok(vec![corrupt, cut_off, unmatched])
-    }
-
-    /// Adds the committed puts after the damage in a source, of which the result has no trace. If a
-    /// majority was rolled back and has freed that part of its log, nothing else shows the fork.
-    fn add_unmatched_puts(&self, items: &mut Items, position: usize) -> Result<(), WriteError> {
-        let source = &self.sources[position];
-        let store = self.rebuilt.state_machine.store();
-        let revision = source.summary.revision;
-        if source.damage.is_empty() || store.oldest().get() > revision {
-            return Ok(());
-        }
-        let indexes = source.summary.applied + 1..=source.committed().1.min(self.rebuilt.mark().1);
-        let others = self.chosen.sources.iter().filter(|other| **other != position);
-        let is_shared = |entry| others.clone().any(|other| self.sources[*other].has(entry));
-        let positions = [position];
-        let replay = Replay::new(self.sources, &positions);
-        let mut values = Segments::new(self.sources, 0);
-        for (source, entry) in replay.chain.entries() {
-            if !indexes.contains(&entry.index) || is_shared(entry) {
-                continue;
-            }
-            let Some(entry) = values.entry(source, entry)? else { continue };
-            let Ok(Command { operation: Operation::Put(put), .. }) = Command::decode(&entry.data)
-            else {
-                continue;
-            };
-            let newest = store.versions(&put.key, store.revision().next()).next();
-            if newest.is_none_or(|version| version.revision().get() <= revision) {
-                items.add_key(&put.key);
-            }
-        }
-        Ok(())
+        Ok(vec![corrupt, cut_off])
     }
 
     /// What keeping the chosen timeline means for the clients of the others. Losses come first.

@@ -11,7 +11,7 @@ use quorate_log::{
 };
 use quorate_member::{StateMachine, write_rows};
 use quorate_planted::planted;
-use quorate_store::{Ancestry, Cursor, LastWrites, MemberInfo, Timeline, UnixMs};
+use quorate_store::{Ancestry, Cursor, Epoch, MemberInfo, Revision, Timeline, UnixMs};
 
 use crate::WriteError;
 
@@ -41,6 +41,8 @@ pub(crate) struct Source {
     /// the rescue has read.
     pub(crate) rescued_up_to: Option<Mark>,
     pub(crate) summary: Summary,
+    /// The past of its last committed entry. After a hole in the log, it may lack earlier epochs.
+    pub(crate) past: Ancestry,
 }
 
 /// The committed state that a source has by itself.
@@ -54,7 +56,9 @@ pub(crate) struct Summary {
     /// 0 if it has no state.
     pub(crate) revision: u64,
     pub(crate) last_write: Option<UnixMs>,
-    pub(crate) writes: LastWrites,
+    pub(crate) newest_write: Option<(Revision, UnixMs)>,
+    /// Its last command, without data. A checkpoint has it even if the log was freed.
+    pub(crate) last_command: Option<Run>,
     /// It has never had a key or a user.
     pub(crate) is_unused: bool,
 }
@@ -69,7 +73,8 @@ impl Summary {
             ancestry: state_machine.ancestry().clone(),
             revision: store.revision().get(),
             last_write: store.newest_wall().filter(|wall| wall.0 > 0),
-            writes: LastWrites::of(store),
+            newest_write: store.newest_write(),
+            last_command: last_command(state_machine),
             is_unused: store.is_unused(),
         }
     }
@@ -152,6 +157,7 @@ impl Source {
             is_optional: false,
             rescued_up_to: None,
             summary: Summary::default(),
+            past: Ancestry::default(),
         }
     }
 
@@ -214,11 +220,33 @@ impl Source {
         self.last_mark(|run| run.get(run.commit.min(run.entries.last()?.index)))
     }
 
-    /// The highest index that it knows to be committed, even if it has lost that entry.
-    pub(crate) fn commit_index(&self) -> u64 {
-        let of_runs =
-            self.runs.iter().filter_map(|run| Some(run.commit.min(run.entries.last()?.index)));
-        of_runs.fold(self.committed().1, u64::max)
+    /// Its last command that is known to be committed; `None` if it has none.
+    pub(crate) fn last_committed_command(&self) -> Option<Mark> {
+        let commands = self.runs.iter().flat_map(committed_entries).filter(|entry| entry.len > 0);
+        let Epoch { term, last_index, .. } = self.summary.ancestry.epochs.last();
+        let mut of_state = (last_index > 0).then_some((term, last_index));
+        // Commands from before timelines have no epochs, so a checkpoint may end with one.
+        if self.timeline().is_none() && self.has_started_member() {
+            of_state = self.checkpoints.first().copied();
+        }
+        commands.map(|entry| (entry.term, entry.index)).chain(of_state).max()
+    }
+
+    /// The entries after its last committed one. Those of earlier runs may have been replaced.
+    pub(crate) fn tail(&self) -> &[FoundEntry] {
+        let Some(run) = self.runs.last() else { return &[] };
+        let committed = self.committed();
+        &run.entries[run.entries.partition_point(|entry| (entry.term, entry.index) <= committed)..]
+    }
+
+    /// The past of its state, and that of its last committed entry.
+    pub(crate) fn pasts(&self) -> [&Ancestry; 2] {
+        [&self.summary.ancestry, &self.past]
+    }
+
+    /// Its runs, and the last command of its state.
+    pub(crate) fn comparable_runs(&self) -> impl Iterator<Item = &Run> {
+        self.runs.iter().chain(&self.summary.last_command)
     }
 
     fn last_mark(&self, of_run: impl Fn(&Run) -> Option<&FoundEntry>) -> Mark {
@@ -238,9 +266,11 @@ impl Source {
     /// Whether it has only the first state of a new or restored cluster, in which no member has
     /// started yet. Nothing in it tells that cluster from another one with the same id.
     pub(crate) fn is_blank(&self) -> bool {
-        self.backup.is_none()
-            && self.summary.members.iter().all(|member| member.storage.directory == 0)
-            && self.commands().next().is_none()
+        self.backup.is_none() && !self.has_started_member() && self.commands().next().is_none()
+    }
+
+    fn has_started_member(&self) -> bool {
+        self.summary.members.iter().any(|member| member.storage.directory != 0)
     }
 
     /// Whether it has entries that [`Self::summary`] lacks.
@@ -255,7 +285,7 @@ impl Source {
 
     /// Whether it has this very entry.
     pub(crate) fn has(&self, entry: &FoundEntry) -> bool {
-        self.runs.iter().any(|run| is_in_run(entry, run))
+        self.runs.iter().any(|run| is_among(entry, &run.entries))
     }
 
     /// Whether both certainly belong to one cluster: they know the same directory, whose id is
@@ -273,25 +303,20 @@ impl Source {
     /// The part of a directory that ends with its last shared command. Commands have a request id
     /// and a time, so none arises twice.
     pub(crate) fn common_past(&self, is_shared: impl Fn(&FoundEntry) -> bool) -> Option<Self> {
-        let last = self.commands().filter(|entry| is_shared(entry)).last()?;
-        Some(self.up_to(last.index))
-    }
-
-    /// The part of a directory up to the entry at `index`.
-    pub(crate) fn up_to(&self, index: u64) -> Self {
+        let index = self.commands().filter(|entry| is_shared(entry)).last()?.index;
         let runs = self.runs.iter().map(|run| {
             let count = run.entries.partition_point(|entry| entry.index <= index);
             Run { entries: run.entries[..count].to_vec(), commit: run.commit.min(index) }
         });
         let name = format!("{} before the timelines diverged", self.name);
-        Self {
+        Some(Self {
             cluster: self.cluster,
             checkpoints: self.checkpoints.iter().copied().filter(|base| base.1 <= index).collect(),
             runs: runs.filter(|run| !run.entries.is_empty()).collect(),
             copies: self.copies.clone(),
             is_optional: true,
             ..Self::new(name, self.files.clone(), self.directory)
-        }
+        })
     }
 
     /// Its entries, oldest first, without the empty ones with which terms begin.
@@ -305,9 +330,23 @@ impl Source {
     }
 }
 
-/// Whether a run has this very entry.
-pub(crate) fn is_in_run(entry: &FoundEntry, run: &Run) -> bool {
-    run.get(entry.index).is_some_and(|other| (other.term, other.crc) == (entry.term, entry.crc))
+/// The entries of a run that it knows to be committed.
+pub(crate) fn committed_entries(run: &Run) -> &[FoundEntry] {
+    &run.entries[..run.entries.partition_point(|entry| entry.index <= run.commit)]
+}
+
+fn last_command(state_machine: &StateMachine) -> Option<Run> {
+    let Epoch { term, last_index: index, .. } = state_machine.ancestry().epochs.last();
+    let len = (state_machine.fingerprint() >> 32) as u32;
+    let crc = state_machine.fingerprint() as u32;
+    let entry = FoundEntry { index, term, at: EntryAt::default(), len, crc };
+    (len > 0 && index > 0).then(|| Run { entries: vec![entry], commit: index })
+}
+
+/// Whether consecutive entries include this very entry.
+pub(crate) fn is_among(entry: &FoundEntry, entries: &[FoundEntry]) -> bool {
+    let position = entries.binary_search_by_key(&entry.index, |other| other.index);
+    position.is_ok_and(|at| (entries[at].term, entries[at].crc) == (entry.term, entry.crc))
 }
 
 /// Makes a directory of `scratch`, which has the values of a restored state.

@@ -13,7 +13,7 @@ use crate::given::{self, RestoredPoint, download_point, has_no_data};
 use crate::rebuild::Replay;
 use crate::server::{Activity, ChangedServer, Client, Server, Transport, proof};
 use crate::source::{Source, Summary};
-use crate::timeline::{FoundTimeline, is_same_cluster, timelines};
+use crate::timeline::{FoundTimeline, committed_past, is_same_cluster, timelines};
 use crate::{NewCluster, NewMember, WriteError, backups};
 
 /// A restore by time waits for the backup for this many of [`Site::pause`], which last about
@@ -443,6 +443,7 @@ impl Survey {
         if let Some(rebuilt) = Replay::new(&self.sources, &[position]).up_to(committed)? {
             self.sources[position].summary = Summary::of(&rebuilt.state_machine);
         }
+        self.sources[position].past = committed_past(&self.sources[position])?;
         Ok(position)
     }
 
@@ -536,7 +537,9 @@ impl Survey {
             };
             backup.is_optional = !self.open_folders.contains(&folder.id());
             let last = backup.runs.last().and_then(|run| run.entries.last());
-            let last = last.filter(|last| Some(last.index) == backup.last_backed_up());
+            // Copies of a cluster begin a term with the same empty entry.
+            let last =
+                last.filter(|last| last.len > 0 && Some(last.index) == backup.last_backed_up());
             if !last.is_some_and(|last| self.sources.iter().any(|source| source.has(last))) {
                 backup.download(site.scratch()?)?;
             }

@@ -1,25 +1,23 @@
 //! Sorts sources into timelines.
 //!
-//! Two sources belong to different timelines if their cluster ids differ, or if they cannot both be
-//! right about what was committed. That happens after disks were rolled back, or after a cluster
-//! was created twice with one id. Sources in which members have started belong to one timeline only
-//! with a proof. A source from before the fork belongs to both sides, and so does the part of any
-//! other one that precedes the fork.
+//! A timeline is the log of its newest source. An older source belongs to it only with a proof that
+//! this log has all of its committed commands: [`Ancestry::compare`] says so, or else the two logs
+//! share the last of these commands. So a source from before a fork belongs to both sides. Without
+//! a proof, a source is a timeline of its own, and the operator chooses (RESCUE-2).
 //!
-//! A member frees its log, so its own files may not show a fork. So the result is checked, too: a
-//! source that two timelines claim becomes a timeline of its own if their logs diverge within what
-//! it has committed. A fork that no two logs show, nor a state, is missed (docs/rescue.md).
+//! Logs that overlap are compared entry by entry, too: copies of a leader's memory share an epoch.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
 
-use quorate_log::Run;
+use quorate_log::{FoundEntry, Run};
 use quorate_planted::planted;
-use quorate_store::Ownership;
+use quorate_store::Comparison::{Equal, Prefix};
+use quorate_store::command::CONVERTED_FORMAT;
+use quorate_store::{Ancestry, Command};
 
 use crate::WriteError;
-use crate::rebuild::{Rebuilt, Replay};
-use crate::source::{Mark, Source, is_in_run};
+use crate::rebuild::{Rebuilt, Replay, Segments};
+use crate::source::{Mark, Source, committed_entries, is_among};
 
 /// The sources of one timeline.
 pub(crate) struct FoundTimeline {
@@ -41,90 +39,19 @@ pub(crate) fn timelines(
     sources: &[Source],
     chosen: Option<&str>,
 ) -> Result<Vec<FoundTimeline>, WriteError> {
-    let pairs = (0..sources.len()).flat_map(|one| (0..sources.len()).map(move |two| (one, two)));
-    let is_fork = |(one, two): &(usize, usize)| contradicts(&sources[*one], &sources[*two]);
-    let mut forks: BTreeSet<_> = pairs.filter(|(one, two)| one != two).filter(is_fork).collect();
-    loop {
-        forks.extend(inherited_forks(sources, &forks));
-        let mut timelines = group(sources, &forks);
-        let count = forks.len();
-        let are_all_optional = timelines.iter().all(|timeline| timeline.is_optional);
-        for timeline in &mut timelines {
-            timeline.is_optional &= !are_all_optional;
-            let is_chosen = timeline.sources.iter().any(|at| Some(&*sources[*at].name) == chosen);
-            if is_chosen || !timeline.is_optional {
-                timeline.rebuilt = Replay::new(sources, &timeline.sources).best()?;
-                forks.extend(timeline.contradictions(sources));
-            }
-        }
-        if forks.len() == count {
-            forks.extend(unproven_sides(sources, &forks, &timelines));
-        }
-        if forks.len() == count {
-            return Ok(timelines);
-        }
+    let timelines = group(sources, chosen, true)?;
+    if timelines.iter().all(|timeline| timeline.is_optional) {
+        drop(timelines);
+        return group(sources, chosen, false);
     }
+    Ok(timelines)
 }
 
-/// The forks that a source's own log no longer shows, because it has freed that part. Another
-/// source still has it, and shares a later command with the first one.
-fn inherited_forks(sources: &[Source], forks: &BTreeSet<(usize, usize)>) -> Vec<(usize, usize)> {
-    let mut inherited = Vec::new();
-    for (witness, other) in forks.iter().flat_map(|&(one, two)| [(one, two), (two, one)]) {
-        if !is_same_cluster(&sources[witness], &sources[other]) {
-            continue;
-        }
-        for (position, source) in sources.iter().enumerate() {
-            let continues_witness = |run| continues(run, &sources[witness], &sources[other]);
-            if position != witness && position != other && source.runs.iter().any(continues_witness)
-            {
-                inherited.push((position, other));
-            }
-        }
-    }
-    inherited
-}
-
-/// Whether a run has committed a part of the log of `witness` that `other` contradicts.
-fn continues(run: &Run, witness: &Source, other: &Source) -> bool {
-    // The other side may have replaced the entries that the run has not committed.
-    let past = witness.common_past(|entry| is_in_run(entry, run));
-    past.is_some_and(|past| logs_diverge(&past.up_to(run.commit), other))
-}
-
-/// Separates a source from both sides of a fork if it counts for both, although it has committed
-/// entries after the fork. Nothing shows its side then, and its data must not reach the wrong one.
-fn unproven_sides(
+fn group(
     sources: &[Source],
-    forks: &BTreeSet<(usize, usize)>,
-    timelines: &[FoundTimeline],
-) -> Vec<(usize, usize)> {
-    let mut separations = Vec::new();
-    for (position, source) in sources.iter().enumerate() {
-        let claimants: Vec<_> =
-            timelines.iter().filter(|timeline| timeline.sources.contains(&position)).collect();
-        // Nobody uses the data of a timeline that was given up.
-        if claimants.iter().all(|timeline| timeline.is_optional && timeline.rebuilt.is_none()) {
-            continue;
-        }
-        let companions: BTreeSet<_> =
-            claimants.iter().flat_map(|timeline| &timeline.sources).collect();
-        let index = source.commit_index();
-        for &(one, two) in forks {
-            if companions.contains(&one)
-                && companions.contains(&two)
-                && ![one, two].contains(&position)
-                && is_same_cluster(&sources[one], &sources[two])
-                && logs_diverge(&sources[one].up_to(index), &sources[two].up_to(index))
-            {
-                separations.extend([(position, one), (position, two)]);
-            }
-        }
-    }
-    separations
-}
-
-fn group(sources: &[Source], forks: &BTreeSet<(usize, usize)>) -> Vec<FoundTimeline> {
+    chosen: Option<&str>,
+    may_be_optional: bool,
+) -> Result<Vec<FoundTimeline>, WriteError> {
     let mut order: Vec<_> = (0..sources.len()).collect();
     order.sort_by_key(|at| Reverse(sources[*at].tip()));
     let mut timelines: Vec<FoundTimeline> = Vec::new();
@@ -133,22 +60,101 @@ fn group(sources: &[Source], forks: &BTreeSet<(usize, usize)>) -> Vec<FoundTimel
             continue;
         }
         let mut group = vec![newest];
-        for next in order.iter().copied().filter(|next| *next != newest) {
-            let is_fork = |at: &usize| forks.contains(&(*at, next)) || forks.contains(&(next, *at));
-            if !group.iter().any(is_fork) {
+        for next in order.iter().copied() {
+            if next != newest && belongs(&sources[next], sources, &group) {
                 group.push(next);
             }
         }
         group.sort_unstable();
-        let is_optional = group.iter().all(|at| sources[*at].is_optional)
+        let is_given_up = group.iter().all(|at| sources[*at].is_optional)
             || has_no_writes_after_rescue(sources, &group);
+        let is_optional = may_be_optional && is_given_up;
+        let is_chosen = group.iter().any(|at| Some(&*sources[*at].name) == chosen);
         let name = String::new();
-        timelines.push(FoundTimeline { name, newest, sources: group, rebuilt: None, is_optional });
+        let mut timeline =
+            FoundTimeline { name, newest, sources: group, rebuilt: None, is_optional };
+        if is_chosen || !is_optional {
+            timeline.rebuild(sources)?;
+        }
+        timelines.push(timeline);
     }
     for position in 0..timelines.len() {
         timelines[position].name = name(sources, &timelines, &timelines[position]);
     }
-    timelines
+    Ok(timelines)
+}
+
+/// Whether a source belongs to the timeline of a group, which begins with its newest source.
+fn belongs(source: &Source, sources: &[Source], group: &[usize]) -> bool {
+    let newest = &sources[group[0]];
+    let mut members = group.iter().map(|position| &sources[*position]);
+    if source.tip() > newest.tip() {
+        return false;
+    }
+    if planted!(MergesForks) {
+        return is_same_cluster(source, newest);
+    }
+    if planted!(GuessesCluster) && source.cluster.and(newest.cluster).is_none() {
+        return !logs_differ(source, newest);
+    }
+    if members.clone().any(|member| contradicts(source, member)) {
+        return false;
+    }
+    let Some(last) = source.last_committed_command() else {
+        return members.any(|member| is_same_cluster(source, member));
+    };
+    let mut pasts = members.clone().flat_map(Source::pasts);
+    let ours = source.pasts().into_iter().find(|past| past.epochs.last().last_index == last.1);
+    if ours.is_some_and(|ours| pasts.any(|past| matches!(ours.compare(past), Equal | Prefix))) {
+        return true;
+    }
+    // The uncommitted entries of the other members may have been replaced.
+    let logs = members.flat_map(Source::comparable_runs).map(committed_entries);
+    is_in_logs(source, last, logs.chain([newest.tail()]))
+}
+
+/// Whether one of `logs` has the command `last` of `source`, or a later one. A command has a
+/// request id and a time, so two logs that share it also share all before it.
+fn is_in_logs<'a>(
+    source: &Source,
+    last: Mark,
+    mut logs: impl Iterator<Item = &'a [FoundEntry]>,
+) -> bool {
+    let (term, index) = last;
+    let mut commands: Vec<_> = source.comparable_runs().flat_map(|run| &run.entries).collect();
+    commands.retain(|entry| entry.len > 0 && entry.term >= term && entry.index >= index);
+    logs.any(|log| commands.iter().any(|command| is_among(command, log)))
+}
+
+/// Whether two sources cannot both be right about what was committed.
+fn contradicts(one: &Source, other: &Source) -> bool {
+    let is_other_cluster = one.cluster.zip(other.cluster).is_some_and(|(one, other)| one != other);
+    let mut pairs = one.pasts().into_iter().flat_map(|ours| other.pasts().map(|past| (ours, past)));
+    let has_other_past = pairs.any(|(ours, theirs)| ours.compare(theirs).is_conflict());
+    is_other_cluster || has_other_past || logs_differ(one, other)
+}
+
+/// Extends the past of a directory's own state by the committed entries that no replay has reached.
+pub(crate) fn committed_past(source: &Source) -> Result<Ancestry, WriteError> {
+    let mut past = source.summary.ancestry.clone();
+    let mut segments = Segments::new(std::slice::from_ref(source), 0);
+    let mut previous_index = source.summary.applied;
+    // A term whose first command may be in a hole gets no epoch.
+    let mut unknown_term = None;
+    let committed = source.runs.iter().flat_map(committed_entries);
+    for found in committed.filter(|entry| entry.index > source.summary.applied) {
+        let Some(entry) = segments.entry(0, found)? else { continue };
+        if entry.index != previous_index + 1 && entry.term != past.epochs.last().term {
+            past = Ancestry::default();
+            unknown_term = (found.len > 0).then_some(entry.term);
+        }
+        let has_epoch = Command::format_of(&entry.data).is_some_and(|one| one != CONVERTED_FORMAT);
+        if has_epoch && unknown_term != Some(entry.term) {
+            past.epochs.append(entry.index, entry.term, &entry.data);
+        }
+        previous_index = entry.index;
+    }
+    Ok(past)
 }
 
 /// Whether a finished rescue has read all entries of these sources. A member that it missed, and
@@ -173,25 +179,23 @@ fn name(sources: &[Source], timelines: &[FoundTimeline], timeline: &FoundTimelin
 }
 
 impl FoundTimeline {
-    /// The forks that only its state reveals, because the logs of the sources do not overlap.
-    fn contradictions(&self, sources: &[Source]) -> Vec<(usize, usize)> {
-        let Some(Rebuilt { state_machine, values, .. }) = &self.rebuilt else {
-            return Vec::new();
-        };
+    /// Replays its log. Leaves out a source whose last write the resulting history lacks: that is
+    /// all that shows a copy of a leader's memory, once the logs no longer overlap.
+    fn rebuild(&mut self, sources: &[Source]) -> Result<(), WriteError> {
+        self.rebuilt = Replay::new(sources, &self.sources).best()?;
+        let Some(Rebuilt { state_machine, values, .. }) = &self.rebuilt else { return Ok(()) };
         if planted!(MergesForks) {
-            return Vec::new();
+            return Ok(());
         }
-        let foreign = self.sources.iter().copied().filter(|at| {
+        self.sources.retain(|at| {
             let summary = &sources[*at].summary;
-            let ownership =
-                state_machine.ancestry().epochs.ownership(summary.ancestry.epochs.last());
-            summary.applied <= state_machine.applied().0
-                && (ownership == Ownership::Foreign
-                    || summary.writes.are_missing_from(state_machine.store()))
+            [self.newest, values.base].contains(at)
+                || summary.applied > state_machine.applied().0
+                || !summary
+                    .newest_write
+                    .is_some_and(|write| state_machine.store().lacks_write(write))
         });
-        let pairs =
-            foreign.map(|at| (at, if at == values.base { self.newest } else { values.base }));
-        pairs.filter(|(one, two)| one != two).collect()
+        Ok(())
     }
 
     /// Its newest entry that is known to be committed.
@@ -215,54 +219,19 @@ impl FoundTimeline {
     }
 }
 
-/// Whether `other` cannot belong to the timeline in which the entries of `one` were committed.
-fn contradicts(one: &Source, other: &Source) -> bool {
-    if !is_same_cluster(one, other) {
-        return true;
-    }
-    if planted!(MergesForks) {
-        return false;
-    }
-    // A cluster never changes its record of a member's directory.
-    let has_other_directory = one.summary.members.iter().any(|member| {
-        let same = other.summary.members.iter().filter(|theirs| theirs.id == member.id);
-        let mut ids = same.map(|theirs| [theirs.storage.directory, member.storage.directory]);
-        ids.any(|[theirs, ours]| theirs != ours && theirs.min(ours) != 0)
-    });
-    has_other_directory || logs_contradict(one, other)
-}
-
-fn logs_diverge(one: &Source, other: &Source) -> bool {
-    logs_contradict(one, other) || logs_contradict(other, one)
-}
-
-/// Whether the log of `other` cannot precede or continue the committed entries of `one`.
-fn logs_contradict(one: &Source, other: &Source) -> bool {
-    let has_other_entry = one.runs.iter().any(|run| other.runs.iter().any(|two| differ(run, two)));
-    // Terms never fall along a log, and a later leader has all committed entries.
-    let (term, index) = one.committed();
-    let excludes = |(other_term, other_index): Mark| {
-        other_index <= index && other_term > term || other_index >= index && other_term < term
-    };
-    let at_index = other.runs.last().and_then(|run| run.get(index));
-    let lacks_committed = excludes(other.committed())
-        || other.tip() > one.tip()
-            && (excludes(other.tip()) || at_index.is_some_and(|entry| entry.term != term));
-    has_other_entry || (index > 0 && lacks_committed)
-}
-
 /// Whether two sources belong to the same cluster. That needs a proof: equal settings give equal
 /// ids, and the logs of different clusters need not contradict each other.
 pub(crate) fn is_same_cluster(one: &Source, other: &Source) -> bool {
     let Some((one_id, other_id)) = one.cluster.zip(other.cluster) else {
-        if planted!(GuessesCluster) {
-            return true;
-        }
         return one.is_related(other);
     };
     // A backup shows its members only once it is downloaded, which happens before its data is used.
     let fits_any = |source: &Source| source.is_blank() || source.needs_download();
     one_id == other_id && (fits_any(one) || fits_any(other) || one.is_related(other))
+}
+
+fn logs_differ(one: &Source, other: &Source) -> bool {
+    one.comparable_runs().any(|ours| other.comparable_runs().any(|theirs| differ(ours, theirs)))
 }
 
 /// Whether two runs have different entries with one term, or different committed ones.
