@@ -118,7 +118,7 @@ impl LogError {
 /// The format version of the files.
 pub const FORMAT_VERSION: u32 = 4;
 /// The newest version of an identity: see [`identity_version`].
-pub const UPGRADED_VERSION: u32 = 6;
+pub const UPGRADED_VERSION: u32 = 7;
 
 /// The version of an identity whose log may have commands of this data format. The layout is the
 /// same, but a build that cannot apply these commands refuses the directory before it changes
@@ -127,7 +127,8 @@ pub const fn identity_version(data_format: u8) -> u32 {
     match data_format {
         ..7 => FORMAT_VERSION,
         7 => 5,
-        8.. => UPGRADED_VERSION,
+        8 => 6,
+        9.. => UPGRADED_VERSION,
     }
 }
 

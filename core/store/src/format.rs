@@ -9,7 +9,7 @@
 //! Source: docs/decisions/033-consent.md.
 
 /// The newest format that this build reads. A new cluster uses it. Format 5 is retired (020).
-pub const FORMAT: u8 = 8;
+pub const FORMAT: u8 = 9;
 
 /// The format of a cluster that has never had a later one. Every peer reads it.
 pub const FIRST_FORMAT: u8 = 6;
@@ -37,3 +37,7 @@ pub const LOGOUT_FORMAT: u8 = 8;
 
 /// From this format on, an undo mark may have an operation ID, and the state then keeps the mark.
 pub const UNDO_ID_FORMAT: u8 = 8;
+
+/// From this format on, a backup in an object store names its last upload in end markers, and its
+/// record may be minutes old. An earlier build would not notice a missing end there.
+pub const END_MARKER_FORMAT: u8 = 9;

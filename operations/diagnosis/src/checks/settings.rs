@@ -68,6 +68,7 @@ const FIXED_BY_FORMAT: &[(u32, &str)] = &[
     (7, "`auth enable` cannot end guest access"),
     (8, "signing out of the console ends the login on only one member"),
     (8, "an undo or a bulk write in steps cannot be reverted after a restart"),
+    (9, "a backup in an object store overwrites its record up to once a second"),
 ];
 
 /// The cluster writes an older data format than a member could.
