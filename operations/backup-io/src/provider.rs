@@ -6,11 +6,13 @@ use hyper_util::client::proxy::matcher::Matcher;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
-use object_store::{ClientOptions, Error, ObjectStore, RetryConfig};
+use object_store::{BackoffConfig, ClientOptions, Error, ObjectStore, RetryConfig};
 use quorate_backup::BackupError;
 
 use crate::secrets::{environment, store_error, without_secrets};
 
+/// R2 and GCS accept one write to a name per second, and a failed write may have arrived.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Time limit of a request. The library's 30 s are too short for parallel downloads on a slow link.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
 /// Time limit for connecting. It includes the DNS lookup, which alone takes the library's 5 s if a
@@ -86,7 +88,11 @@ impl Provider {
         let retry = RetryConfig {
             max_retries: 3,
             retry_timeout: Duration::from_secs(10),
-            ..RetryConfig::default()
+            backoff: BackoffConfig {
+                init_backoff: RETRY_PAUSE,
+                max_backoff: RETRY_PAUSE,
+                ..BackoffConfig::default()
+            },
         };
         let options = ClientOptions::new()
             .with_timeout(REQUEST_TIMEOUT)
