@@ -10,8 +10,10 @@ use quorate_testkit::stored::{
     MISTAKE, ROOT_PASSWORD, Sample, UNDONE_KEY, archive, assert_same, read_members, read_state,
     start_as_root,
 };
-use quorate_testkit::{Member, base64, int, program, run, server};
+use quorate_testkit::{Member, base64, int, program, run, server, wait_until};
 use serde_json::json;
+
+use crate::backup::timeline_folder;
 
 /// The name and the CRC-64/NVME of each sample, oldest first. Never change a line: if a sample no
 /// longer opens, the data of users does not either.
@@ -72,6 +74,34 @@ fn directories_of_377386695_open() {
 #[test]
 fn backups_of_377386695_are_restored() {
     check_backups("377386695");
+}
+
+/// Its log continues without a gap or a branch, before and after the consent to the newest format.
+#[test]
+fn a_backup_of_377386695_continues() {
+    let sample = Sample::unpack("377386695");
+    let backup = sample.path("backup");
+    let folder = timeline_folder(&backup);
+    let mut members = sample.members(&server());
+    for member in &mut members {
+        member.flags.push(format!("--backup-to={}", backup.display()));
+    }
+    start_as_root(&mut members);
+    let login = format!("--user=root:{ROOT_PASSWORD}");
+    members[0].put("/before-consent", "value");
+    wait_until("the consent", || members[0].ctl(&["upgrade", "finish", &login]).code == Some(0));
+    members[0].log_in("root", ROOT_PASSWORD);
+    members[0].put("/after-consent", "value");
+    let complete = format!("complete up to revision {},", members[0].revision());
+    wait_until(&complete, || {
+        let status = members[0].ctl(&["backup", "status", &login]);
+        status.code == Some(0) && status.text.contains(&complete)
+    });
+    members[0].ctl(&["backup", "verify", &login]).success();
+    assert_eq!(timeline_folder(&backup), folder);
+    fs::write(sample.path("later-state.txt"), read_state(&members[0])).unwrap();
+    drop(members);
+    check_restore(&sample, &["--from=backup"], "later-state.txt");
 }
 
 #[test]
