@@ -414,6 +414,20 @@ bugs! {
     SkipsUnusableTimeline,
     /// A restore takes the end of a listing for the end of the backup.
     TrustsListing,
+    /// A reader does not ask for end markers that the listing lacks.
+    TrustsListingOfEndMarkers,
+    /// A leader does not name its last upload in an end marker.
+    WritesNoEndMarker,
+    /// An idle leader has nothing to upload as its heartbeat.
+    IdleLeaderCommitsNothing,
+    /// A leader counts on its uploads as heartbeats, although a survey picks another timeline.
+    HidesBesideLatestTimeline,
+    /// A leader overwrites the record right after the last write of it.
+    OverwritesRecordAtOnce,
+    /// A leader with end markers overwrites the record at each heartbeat.
+    OverwritesRecordOften,
+    /// A leader does not report that the store refuses its record.
+    IgnoresRefusedRecord,
     /// A lease that expires counts as a client's write.
     CountsExpiryAsWrite,
 

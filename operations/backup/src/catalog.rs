@@ -65,12 +65,12 @@ pub struct Catalog {
     pub copies: Vec<FullCopy>,
     /// The chunks, by their last index.
     pub log: Vec<LogChunk>,
-    /// The last upload that the record has named before the listing. A restore of the latest state
-    /// must reach it (BACKUP-3).
+    /// The last upload that the record or an end marker has named before the listing. A restore of
+    /// the latest state must reach it (BACKUP-3).
     pub recorded_end: Option<Point>,
     /// According to the record, this state was still the latest at its time.
     pub confirmed: Option<Point>,
-    /// Why the record cannot be read. Nothing then shows which state is the latest.
+    /// Why the record or the last end marker cannot be read. The latest state is then unknown.
     pub record_damage: Option<String>,
     /// The running cluster that reads its own past here. What a copy of it has written counts as
     /// corrupt.

@@ -29,6 +29,8 @@ pub struct WriterConfig {
     pub upload_interval: Duration,
     /// Maximum time between two heartbeats, if the store responds at once.
     pub heartbeat_interval: Duration,
+    /// Time between two writes of the record, where end markers name the last upload.
+    pub record_interval: Duration,
     /// A follower checks at this interval whether it has become the leader.
     pub follower_interval: Duration,
     /// Minimum and maximum time between two checks of the repository.
@@ -63,6 +65,7 @@ impl Default for WriterConfig {
             may_share_location: false,
             upload_interval: Duration::from_secs(1),
             heartbeat_interval: HEARTBEAT_INTERVAL,
+            record_interval: Duration::from_mins(5),
             follower_interval: Duration::from_millis(100),
             check_interval: (Duration::from_secs(5), Duration::from_secs(600)),
             clock_confirmation: Duration::from_secs(10),

@@ -115,7 +115,7 @@ pub enum BackupError {
         /// The end according to the record.
         recorded: Point,
     },
-    /// The record that names the last upload cannot be read (BACKUP-3).
+    /// The record or end marker that names the last upload cannot be read (BACKUP-3).
     #[error(
         "the backup can be restored up to {listed}, but later writes may be missing, because \
          {damage}. If it is a copy, copy that object again. To accept this end, restore with \
@@ -124,7 +124,7 @@ pub enum BackupError {
     UnknownEnd {
         /// The end of the objects.
         listed: Point,
-        /// Names the record, and says what is wrong with it.
+        /// Names the object, and says what is wrong with it.
         damage: String,
     },
     /// The heartbeats of this timeline have failed while it uploaded writes (FOLDER-4).
@@ -134,6 +134,19 @@ pub enum BackupError {
          restore`"
     )]
     StaleRecord(TimelineId),
+    /// The store refuses to write the record, for this reason (RECORD-3).
+    #[error(
+        "uploads continue, but the object `record` in this cluster's folder cannot be written: \
+         {0}. A restore may not notice lost objects. Check the bucket's permissions, retention \
+         policy and limit of versions, or restart all members with a new --backup-to location"
+    )]
+    RecordRefused(String),
+    /// The store refuses to write end markers, for this reason (RECORD-3).
+    #[error(
+        "uploads continue, but objects in this cluster's folder `ends` cannot be written: {0}. A \
+         restore would not notice that the last uploads are missing. Check the bucket's permissions"
+    )]
+    EndMarkerRefused(String),
     /// The leader does not find what it, or the leader before it, has uploaded.
     #[error(
         "the backup location does not list the uploads up to {0}, so a restore would fail. If this \

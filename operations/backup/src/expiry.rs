@@ -17,7 +17,7 @@ use crate::catalog::{FullCopy, LogChunk};
 use crate::copy::cluster_time_of;
 use crate::error::BackupError;
 use crate::job::Leftovers;
-use crate::object::{AsyncStore, FULL, LOG, PARTS, Request, if_readable, name};
+use crate::object::{AsyncStore, ENDS, FULL, LOG, PARTS, Request, if_readable, name};
 use crate::prefix::execute_in;
 
 /// One pass over the folder of a timeline. If it fails, the next one deletes the rest.
@@ -86,7 +86,7 @@ impl Expiry {
         log.pop();
         log.retain(|chunk| chunk.end.index < base.point.index);
         execute_in(store, id, Request::Delete(log.iter().map(LogChunk::name).collect())).await?;
-        Ok(())
+        delete_end_markers(store, id, first_index, base.point.index).await
     }
 
     /// `parts` has the index, time and number of each part.
@@ -120,6 +120,24 @@ impl Expiry {
         }
         Ok(base)
     }
+}
+
+/// Deletes the end markers before the base. `first_index` is the log index of the oldest copy.
+async fn delete_end_markers(
+    store: &mut impl AsyncStore,
+    id: TimelineId,
+    first_index: u64,
+    base_index: u64,
+) -> Result<(), BackupError> {
+    let mut markers = execute_in(store, id, Request::list(ENDS, 0)).await?.numbers(ENDS);
+    if markers.is_empty() {
+        markers = execute_in(store, id, Request::list(ENDS, first_index)).await?.numbers(ENDS);
+    }
+    // A marker is named after an earlier upload, so the last one may still be needed.
+    markers.pop();
+    markers.retain(|[index, _]| *index < base_index);
+    let names = markers.iter().map(|numbers| name(ENDS, numbers));
+    execute_in(store, id, Request::Delete(names.collect())).await.map(drop)
 }
 
 /// Whether the parts with this log index are no longer needed.

@@ -38,6 +38,12 @@ pub trait Host: AsyncStore {
     /// Proposes a [`MemberChange::Branch`], and waits until it is applied or refused.
     async fn branch(&mut self, change: MemberChange) -> Result<(), BackupError>;
 
+    /// Proposes an empty command, and waits until it is applied. Fails within a few seconds.
+    async fn commit_empty(&mut self) -> Result<(), BackupError>;
+
+    /// Lets this time pass. Events wait meanwhile.
+    async fn sleep(&mut self, duration: Duration);
+
     /// Calls [`crate::KeyFile::check_unchanged`], if there is a key.
     async fn check_key(&mut self) -> Result<(), BackupError>;
 
@@ -114,6 +120,8 @@ pub struct MemberView {
     pub digest: u64,
     /// The cluster time of the last applied command.
     pub cluster_time: ClusterTime,
+    /// The data format of its cluster.
+    pub format: u8,
     /// The id of its cluster.
     pub cluster_id: u64,
     /// That of the applied state.

@@ -10,7 +10,7 @@
 //! BACKUP-2: a full copy is listed only after a trial restore has decoded all of it, and
 //!     returned the digest of the copied state.
 //! BACKUP-3: a restore returns the keys of exactly the requested moment, or fails. The end of the
-//!     backup is not before the last upload that the folder's record names.
+//!     backup is not before the last upload that the folder's record or an end marker names.
 //! BACKUP-4: only one cluster writes to a repository, which is the folder of one timeline in a
 //!     location.
 //! BACKUP-5: expiry keeps everything that is needed to restore a moment within the retention
@@ -28,6 +28,7 @@ mod catalog;
 mod clocks;
 mod config;
 mod copy;
+mod end_marker;
 mod error;
 mod expiry;
 mod gaps;

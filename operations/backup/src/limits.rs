@@ -9,7 +9,7 @@
 //!     leader reports it.
 
 use crate::error::BackupError;
-use crate::object::{FULL, LOG, PARTS, RECORD, Request};
+use crate::object::{ENDS, FULL, LOG, PARTS, RECORD, Request, Response};
 use crate::prefix::timeline_of;
 
 /// Maximum number of timelines in a location, and of those that a record replaces.
@@ -18,6 +18,8 @@ pub const MAX_TIMELINES: usize = 1_024;
 pub(crate) const MAX_CHUNK_ENTRIES: u64 = 1 << 18;
 /// Maximum number of names in a page of a listing. A day has up to 86,400 log chunks.
 pub const PAGE_NAMES: usize = 1 << 17;
+/// Maximum number of objects of one kind that are read to find a valid one.
+pub(crate) const MAX_READ_OBJECTS: usize = 8;
 
 /// An upper bound for a log entry: the length of a segment of the write-ahead log.
 pub(crate) const MAX_ENTRY_BYTES: u64 = 64 << 20;
@@ -49,11 +51,11 @@ impl SizeLimit {
         };
         let content_bytes = match relative.split_once('/') {
             None if relative == RECORD => RECORD_BYTES,
-            Some((FULL, _)) => SMALL_BYTES,
+            Some((FULL | ENDS, _)) => SMALL_BYTES,
             // Each expiry reads the first part, which never has a long frame.
             Some((PARTS, numbers)) if numbers.ends_with("-0") => ROUTINE_BYTES,
             Some((PARTS | LOG, _)) => ROUTINE_BYTES + MAX_ENTRY_BYTES,
-            // The probe is empty, and no writer uses any other name.
+            // A probe is empty, and no writer uses any other name.
             _ => 0,
         };
         Self { content_bytes }
@@ -100,6 +102,15 @@ impl Request {
 pub fn is_plausible_name(name: &str) -> bool {
     let is_allowed = |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'/');
     name.len() <= MAX_NAME_BYTES && name.bytes().all(is_allowed)
+}
+
+/// The request for the rest of a folder, if this page of its listing is full.
+pub(crate) fn next_page(folder: &str, page: &Response) -> Option<Request> {
+    let Response::Names(names) = page else { unreachable!("a listing has names") };
+    if names.len() < PAGE_NAMES {
+        return None;
+    }
+    Some(Request::ListPage(folder.into(), names.iter().max()?.clone()))
 }
 
 fn check(name: &str, subject: &str, bytes: u64, max_bytes: u64) -> Result<(), BackupError> {

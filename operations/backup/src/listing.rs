@@ -3,10 +3,11 @@
 use quorate_store::UnixMs;
 
 use crate::catalog::{Catalog, FullCopy, LogChunk};
+use crate::end_marker::EndMarkers;
 use crate::error::BackupError;
 use crate::object::{LOG, RECORD, Request};
 use crate::record::RecordObject;
-use crate::repository::Repository;
+use crate::repository::{Repository, run_blocking};
 
 impl Repository {
     /// Lists everything.
@@ -20,9 +21,13 @@ impl Repository {
             RecordObject::Missing => (None, None),
             RecordObject::Damaged(damage) => (None, Some(damage)),
         };
-        let recorded_end = record.as_ref().and_then(|record| Some(record.last_upload?.point));
+        let recorded = record.as_ref().and_then(|record| record.last_upload);
         let confirmed = record.and_then(|record| record.confirmed.0);
         let copies = self.copies()?;
+        let copy_index = copies.last().map_or(0, |copy| copy.point.index);
+        let markers = run_blocking(EndMarkers::read(&mut self.clone(), recorded, copy_index))?;
+        let recorded_end = markers.last_upload.or(recorded).map(|upload| upload.point);
+        let record_damage = record_damage.or(markers.damage);
         let mut log = self.list_log(0)?;
         // SeaweedFS 4.18 ends the listing of a versioned bucket at a page of deleted objects.
         for copy in [copies.first(), copies.last()].into_iter().flatten() {
@@ -59,15 +64,24 @@ impl Repository {
         pause: &mut dyn FnMut() -> bool,
     ) -> Result<(), BackupError> {
         while catalog.proven_end().time < time && pause() {
-            // The record is one request, and a listing can be thousands.
-            let RecordObject::Valid(record) = self.record()? else { continue };
-            let uploaded = record.last_upload.map(|upload| upload.point);
-            if uploaded.into_iter().chain(record.confirmed.0).any(|point| point.time >= time) {
+            if self.has_reached(time, catalog.last_index())? {
                 *catalog = self.catalog()?;
                 break;
             }
         }
         Ok(())
+    }
+
+    /// Whether the record, or a chunk after `listed_index`, has this time or a later one. That
+    /// takes two requests, and a new catalog can take thousands.
+    fn has_reached(&self, time: UnixMs, listed_index: u64) -> Result<bool, BackupError> {
+        if let RecordObject::Valid(record) = self.record()? {
+            let uploaded = record.last_upload.map(|upload| upload.point);
+            if uploaded.into_iter().chain(record.confirmed.0).any(|point| point.time >= time) {
+                return Ok(true);
+            }
+        }
+        Ok(self.list_log(listed_index + 1)?.iter().any(|chunk| chunk.end.time >= time))
     }
 
     fn record(&self) -> Result<RecordObject, BackupError> {

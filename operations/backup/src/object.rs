@@ -5,6 +5,7 @@ use bytes::Bytes;
 use crate::error::BackupError;
 
 pub(crate) const RECORD: &str = "record";
+pub(crate) const ENDS: &str = "ends";
 pub(crate) const FULL: &str = "full";
 pub(crate) const LOG: &str = "log";
 pub(crate) const PARTS: &str = "parts";

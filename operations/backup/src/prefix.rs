@@ -58,6 +58,15 @@ pub(crate) async fn execute_in(
     strip_prefix(id, store.execute(add_prefix(id, request)).await)
 }
 
+/// The folder of a timeline in the store of a whole location.
+pub(crate) struct InFolder<'a, S>(pub(crate) &'a mut S, pub(crate) TimelineId);
+
+impl<S: AsyncStore> AsyncStore for InFolder<'_, S> {
+    async fn execute(&mut self, request: Request) -> StoreResult {
+        execute_in(self.0, self.1, request).await
+    }
+}
+
 impl Repository {
     /// The objects of one timeline of this location.
     #[must_use]

@@ -1,16 +1,9 @@
-//! The object that says how a timeline has begun and where it ends, and shows that its cluster
-//! still runs.
+//! The object that says how a timeline has begun, and how far its last leader has come.
 //!
 //! A restore or a rescue writes it before the cluster serves, so the next one starts above that
-//! cluster even if it has uploaded nothing. The leader then replaces it every few seconds, from its
-//! state. That repairs a deleted record, and serves as a heartbeat: a reader only notices that the
-//! content changes, so no clocks need to agree (BACKUP-6).
-//!
-//! A listing may lack objects, so the leader also replaces it after each upload of a client's
-//! write.
-//!
-//! FOLDER-4: while a cluster has a leader that reaches the store, its record changes within each
-//!     [`crate::WriterConfig::heartbeat_interval`].
+//! cluster even if it has uploaded nothing. The leader then overwrites it from its state, which
+//! also repairs a deleted record. `heartbeat` decides when. A reader that looks for a running
+//! cluster only notices that the content changes, so no clocks need to agree (BACKUP-6).
 
 use std::time::Duration;
 
@@ -21,7 +14,7 @@ use quorate_store::{Timeline, wire};
 use crate::catalog::{FullCopy, UploadEnd};
 use crate::error::BackupError;
 use crate::limits::MAX_TIMELINES;
-use crate::object::{RECORD, StoreResult};
+use crate::object::{RECORD, Request, StoreResult};
 use crate::point::Point;
 use crate::repository::Repository;
 use crate::window::RestoreWindow;
@@ -117,6 +110,15 @@ impl Record {
         self.wall_ms != 0 || self.uptime_us != 0
     }
 
+    /// Whether it has replaced another record: the first one of a timeline precedes all uploads.
+    pub(crate) fn is_overwrite(&self) -> bool {
+        self.last_upload.is_some()
+    }
+
+    pub(crate) fn is_same_write(&self, other: &Self) -> bool {
+        self.wall_ms == other.wall_ms && self.uptime_us == other.uptime_us
+    }
+
     /// Whether clients' writes were uploaded long after this heartbeat. Its silence then means
     /// nothing. An announcement has no time, but is older than the full `copy`.
     pub(crate) fn has_missed(&self, upload: UploadEnd, copy: &FullCopy) -> bool {
@@ -144,6 +146,14 @@ impl Repository {
     /// Those of the store.
     pub fn announce(&self, cluster_id: u64, timeline: Timeline) -> Result<(), BackupError> {
         let folder = self.timeline(timeline.id);
+        // The store may refuse an overwrite. If it cannot be read, the write reports why.
+        if let Ok(RecordObject::Valid(record)) =
+            RecordObject::read(RECORD, folder.0.execute(Request::Get(RECORD.into())))
+            && record.cluster_id == cluster_id
+            && record.timeline == timeline
+        {
+            return Ok(());
+        }
         folder.put(RECORD, Record { cluster_id, timeline, ..Record::default() }.to_bytes())
     }
 }

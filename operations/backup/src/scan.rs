@@ -11,20 +11,18 @@ use bytes::Bytes;
 use quorate_store::{Timeline, TimelineId};
 
 use crate::catalog::{FullCopy, LogChunk};
+use crate::end_marker::EndMarkers;
 use crate::error::BackupError;
 use crate::host::MemberView;
-use crate::limits::{MAX_TIMELINES, PAGE_NAMES, ROUTINE_BYTES};
+use crate::limits::{MAX_READ_OBJECTS, MAX_TIMELINES, PAGE_NAMES, ROUTINE_BYTES, next_page};
 use crate::log::LogEntries;
 use crate::object::{
     AsyncStore, FULL, LOG, PARTS, RECORD, Request, Response, StoreResult, if_readable,
 };
-use crate::prefix::{add_prefix, prefix_of, strip_prefix, timeline_of};
+use crate::prefix::{InFolder, add_prefix, prefix_of, strip_prefix, timeline_of};
 use crate::record::RecordObject;
 use crate::repository::{Repository, run_blocking};
 use crate::timelines::{Folder, Timelines};
-
-/// The most full copies, and the most chunks, that are read to find a valid one.
-const MAX_READ_OBJECTS: usize = 8;
 
 /// One pass over a location.
 #[derive(Default)]
@@ -106,7 +104,14 @@ impl Scan {
         if may_be_older && matches!(copy_index, Err(BackupError::Older(_))) {
             return Ok(None);
         }
-        let chunks = self.list_log(store, &mut folder, copy_index?).await?;
+        let copy_index = copy_index?;
+        // Only a new leader needs the markers of a running cluster, and it reads them itself.
+        if self.applied_index.is_none() {
+            let markers =
+                EndMarkers::read(&mut InFolder(store, id), folder.last_upload, copy_index).await?;
+            folder.add_end_markers(markers);
+        }
+        let chunks = self.list_log(store, &mut folder, copy_index).await?;
         self.find_last_upload(store, &mut folder, &chunks).await?;
         // A lagging copy of the location may have nothing else of a timeline. That only matters to
         // a restore or a rescue.
@@ -286,13 +291,4 @@ impl Repository {
     pub fn timelines_for(&self, own_id: Option<TimelineId>) -> Result<Timelines, BackupError> {
         run_blocking(Scan { own_id, ..Scan::default() }.run(&mut self.clone()))
     }
-}
-
-/// The request for the rest of a folder, if this page of its listing is full.
-fn next_page(folder: &str, page: &Response) -> Option<Request> {
-    let Response::Names(names) = page else { unreachable!("a listing has names") };
-    if names.len() < PAGE_NAMES {
-        return None;
-    }
-    Some(Request::ListPage(folder.into(), names.iter().max()?.clone()))
 }

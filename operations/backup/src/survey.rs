@@ -8,9 +8,11 @@ use sha2::{Digest as _, Sha256};
 use crate::catalog::LogChunk;
 use crate::error::BackupError;
 use crate::log::LogEntries;
+use crate::record::Record;
 use crate::repository::Repository;
 use crate::restore::{Restored, restore};
 use crate::target::RecoveryTarget;
+use crate::timelines::Timelines;
 
 impl Repository {
     /// The end of the latest timeline of a whole location; `None` if it has no client's write.
@@ -26,7 +28,9 @@ impl Repository {
         let latest = timelines.latest(RecoveryTarget::Latest)?.ok_or(BackupError::NoCopy)?;
         latest.check_end()?;
         latest.check_record()?;
-        if let Some(record) = &latest.record
+        // A cluster with end markers shows by its uploads that it runs.
+        if !latest.has_end_marker
+            && let Some(record) = &latest.record
             && let Some(upload) = latest.last_upload
             && let Some(copy) = latest.tail.copies.last()
             && record.has_missed(upload, copy)
@@ -38,10 +42,7 @@ impl Repository {
             index: latest.end().expect("it has a full copy").index,
             predecessors: timelines.predecessors(None),
         };
-        let records = timelines.iter().flat_map(|folder| &folder.record);
-        let hash = Sha256::digest(records.flat_map(|record| record.to_bytes()).collect::<Vec<_>>());
-        let bytes = hash[..].first_chunk().expect("a hash has 32 bytes");
-        Ok(Some(Backup { end, activity: u64::from_le_bytes(*bytes) }))
+        Ok(Some(Backup { end, activity: activity(&timelines) }))
     }
 
     /// The term and command of each entry in a log chunk of a timeline.
@@ -51,6 +52,16 @@ impl Repository {
     pub fn entries_of(&self, chunk: &LogChunk) -> Result<Vec<(u64, Bytes)>, BackupError> {
         Ok(LogEntries::decode(chunk, self.get(&chunk.name())?)?.entries)
     }
+}
+
+/// A number that changes with each upload to any timeline, and with each record (FOLDER-4).
+fn activity(timelines: &Timelines) -> u64 {
+    let mut hash = Sha256::new();
+    for folder in timelines.iter() {
+        hash.update(folder.last_index().to_le_bytes());
+        hash.update(folder.record.as_ref().map(Record::to_bytes).unwrap_or_default());
+    }
+    u64::from_le_bytes(*hash.finalize()[..].first_chunk().expect("a hash has 32 bytes"))
 }
 
 /// Restores the state of a timeline at a log index, whatever was uploaded since.

@@ -1,9 +1,9 @@
 //! Lets a follower check that it could continue the backup if it became the leader.
 //!
 //! It scans the location as a new leader would, which tests the URL, the credentials and the key.
-//! Once it has seen the leader's heartbeats, it also writes and deletes the empty object `probe` in
-//! the cluster's folder, because its credentials or its mount may be read-only. Last, it checks
-//! that its key file is unchanged, because its next start reads that again.
+//! It also writes and deletes an empty probe in the cluster's folder, because its credentials or
+//! its mount may be read-only. Last, it checks that its key file is unchanged, because its next
+//! start reads that again.
 //!
 //! BACKUP-14: a follower that could not continue the backup reports that while the leader still
 //!     writes it. Its check changes no object of a backup.
@@ -23,7 +23,6 @@ use crate::scan::Scan;
 use crate::session::Session;
 use crate::timelines::Timelines;
 
-const PROBE: &str = "probe";
 /// The probe is repeated after this multiple of the longest pause between two checks.
 const PROBE_FACTOR: u32 = 6;
 
@@ -36,8 +35,8 @@ pub(crate) struct TakeoverCheck {
     next_probe: Duration,
     /// The record of the cluster's folder at the last scan.
     record: Option<Record>,
-    /// The record has changed, so the store lets a writer replace an object.
-    has_seen_heartbeat: bool,
+    /// The name of a probe that it could not delete.
+    leftover_probe: Option<String>,
     /// Since when the cluster has had a leader whose uploads the scans have not found.
     unseen_since: Option<Duration>,
     /// The store has failed the last check.
@@ -121,16 +120,38 @@ impl TakeoverCheck {
             return Ok(false);
         };
         self.unseen_since = None;
-        if self.has_seen_heartbeat && now >= self.next_probe {
-            execute_in(store, id, Request::put(PROBE, Vec::new())).await?;
-            let deletion = execute_in(store, id, Request::Delete(vec![PROBE.into()])).await;
-            // Otherwise a leader needs no permission to delete.
-            if self.config.retention.is_some() {
-                deletion?;
-            }
+        // A store that forbids overwrites would not delete a new object either.
+        if now >= self.next_probe && self.record.as_ref().is_some_and(Record::is_overwrite) {
+            self.probe(store, id).await?;
             self.next_probe = store.0.member.now + self.config.check_interval.1 * PROBE_FACTOR;
         }
         Ok(true)
+    }
+
+    /// Writes and deletes an object with a new name (RECORD-1).
+    async fn probe(
+        &mut self,
+        store: &mut WhileFollowing<'_, impl Host>,
+        id: TimelineId,
+    ) -> Result<(), BackupError> {
+        let number = self.config.seed.wrapping_add(store.0.member.now.as_micros() as u64);
+        let name = self.leftover_probe.clone().unwrap_or(format!("probe-{number}"));
+        if self.leftover_probe.is_none() {
+            execute_in(store, id, Request::put(&name, Vec::new())).await?;
+        }
+        if !self.config.is_directory {
+            // The deletion counts as another write to that name.
+            let pause = self.config.upload_interval;
+            store.0.call(async |host| host.sleep(pause).await).await;
+        }
+        let deletion = execute_in(store, id, Request::Delete(vec![name.clone()])).await;
+        // Without a retention period, a leader needs no permission to delete.
+        if deletion.is_err() && self.config.retention.is_some() {
+            self.leftover_probe = Some(name);
+            return deletion.map(drop);
+        }
+        self.leftover_probe = None;
+        Ok(())
     }
 
     /// The cluster's timeline, if the scan shows that its leader writes to this location.
@@ -158,7 +179,6 @@ impl TakeoverCheck {
         }
         let previous = std::mem::replace(&mut self.record, folder.record.clone());
         let has_changed = previous.is_some() && self.record.is_some() && previous != self.record;
-        self.has_seen_heartbeat |= has_changed;
         // A directory may be a copy on a local disk. But an object store may refuse to replace the
         // record.
         Ok((has_changed || !self.config.is_directory).then_some(folder.id()))

@@ -22,6 +22,7 @@ use crate::resume::Tail;
 
 mod clocks;
 mod encodings;
+mod end_markers;
 mod gaps;
 mod host;
 mod limits;

@@ -22,6 +22,7 @@ use quorate_store::{
 };
 
 use crate::catalog::{Catalog, UploadEnd};
+use crate::end_marker::EndMarkers;
 use crate::error::BackupError;
 use crate::object::PARTS;
 use crate::point::Point;
@@ -40,11 +41,13 @@ pub struct Folder {
     pub(crate) tail: Catalog,
     /// `None` if the object is missing or unreadable.
     pub(crate) record: Option<Record>,
-    /// Why the record is unreadable, with its name.
+    /// Why the record or the last end marker is unreadable, with its name.
     pub(crate) record_damage: Option<String>,
     /// It has parts of a full copy, but no valid record, no finished copy and no log.
     pub(crate) has_only_parts: bool,
-    /// The newest upload that the record or a valid log chunk shows.
+    /// An end marker names a later upload than the record.
+    pub(crate) has_end_marker: bool,
+    /// The newest upload that the record, an end marker or a valid log chunk shows.
     pub(crate) last_upload: Option<UploadEnd>,
     /// The newest state that any valid object shows; zeros if there is none.
     pub(crate) verified: Point,
@@ -171,6 +174,14 @@ impl Folder {
             return format!("{}, without a readable upload{damage}", self.id());
         }
         format!("{}, up to {}{damage}", self.id(), self.verified)
+    }
+
+    pub(crate) fn add_end_markers(&mut self, markers: EndMarkers) {
+        self.record_damage = self.record_damage.take().or(markers.damage);
+        let Some(upload) = markers.last_upload else { return };
+        self.has_end_marker = true;
+        self.last_upload = Some(upload);
+        self.verified = self.verified.max(upload.point);
     }
 
     fn highest_revision(&self) -> u64 {

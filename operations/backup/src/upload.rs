@@ -15,19 +15,22 @@ use quorate_store::{MemberChange, Timeline, TimelineId, UnixMs};
 
 use crate::catalog::{LogChunk, UploadEnd};
 use crate::config::WriterConfig;
+use crate::end_marker::EndMarkers;
 use crate::error::BackupError;
 use crate::gaps::{Coverage, missing_entries};
-use crate::heartbeat::Heartbeat;
+use crate::heartbeat::{FolderState, Heartbeat};
 use crate::host::{Host, MemberRole, MemberView};
 use crate::limits::MAX_CHUNK_ENTRIES;
 use crate::log::{LogEntries, Trailer};
 use crate::point::Point;
-use crate::prefix::execute_in;
+use crate::prefix::{InFolder, execute_in};
 use crate::resume::{OwnFolder, Resumption, Tail};
 use crate::scan::Scan;
 use crate::session::Session;
 use crate::sizes::Sizes;
 use crate::status::Upload;
+use crate::target::RecoveryTarget;
+use crate::timelines::Folder;
 use crate::window::RestoreWindow;
 
 /// Uploads the log.
@@ -38,7 +41,7 @@ pub(crate) struct Uploader {
     timeline: Timeline,
     /// `None` until a check has succeeded.
     position: Option<UploadPosition>,
-    /// The last upload to that timeline's folder by this process, or according to the record.
+    /// The last upload to that timeline's folder by this process, its record or an end marker.
     last_upload: Option<UploadEnd>,
     /// The log index up to which this process has called that folder restorable; 0 for none.
     promised_index: u64,
@@ -74,7 +77,7 @@ struct UploadPosition {
 
 impl Uploader {
     pub(crate) fn new(config: WriterConfig) -> Self {
-        Self { config, ..Self::default() }
+        Self { config, heartbeat: Heartbeat::new(config), ..Self::default() }
     }
 
     /// The full copy from which the uploaded log can be restored.
@@ -204,6 +207,14 @@ impl Uploader {
         if self.has_left_timeline(&session.member) { Ok(()) } else { Err(BackupError::NotLeader) }
     }
 
+    /// Gives an idle leader something to upload, if a heartbeat is due (FOLDER-4).
+    pub(crate) async fn commit_if_idle(&mut self, session: &mut Session<impl Host>) {
+        let position = self.position.as_ref().expect("a check has succeeded");
+        if position.end.index >= session.member.applied.index {
+            self.heartbeat.commit_if_due(session).await;
+        }
+    }
+
     /// Uploads all entries that the member has applied so far.
     pub(crate) async fn upload(
         &mut self,
@@ -221,14 +232,13 @@ impl Uploader {
             client_writes: member.ancestry.client_writes,
             epoch: member.ancestry.epochs.last(),
         };
-        loop {
-            let Self { heartbeat, config, timeline, last_upload, window, .. } = self;
-            heartbeat.write_if_due(session, config, timeline, *last_upload, *window).await;
-            if position.end.index >= upload.end.index {
-                break;
-            }
+        while position.end.index < upload.end.index {
+            let folder = self.folder_state();
+            self.heartbeat.before_chunk(session, folder).await;
             position.end = self.put_chunk(session, position.end, upload.end, trailer).await?;
         }
+        let folder = self.folder_state();
+        self.heartbeat.after_upload(session, folder).await;
         self.has_uploaded = true;
         self.seen_timeline = Some(self.timeline.id);
         if session.member.role == MemberRole::Leader {
@@ -243,6 +253,11 @@ impl Uploader {
 
     fn folder<'a, H>(&'a mut self, session: &'a mut Session<H>) -> OwnFolder<'a, H> {
         OwnFolder { session, id: self.timeline.id, invalid_object: &mut self.invalid_object }
+    }
+
+    fn folder_state(&self) -> FolderState {
+        let Self { last_upload, window, .. } = *self;
+        FolderState { timeline: self.timeline.clone(), last_upload, window }
     }
 
     fn has_left_timeline(&self, member: &MemberView) -> bool {
@@ -268,6 +283,10 @@ impl Uploader {
         timelines.check_access(&self.timeline, is_allowed)?;
         self.other_timeline = timelines.describe_rival(&self.timeline);
         let id = self.timeline.id;
+        let latest = timelines.latest(RecoveryTarget::Latest).ok().flatten();
+        self.heartbeat.is_beside_latest = latest.is_some_and(|latest| latest.id() != id);
+        let record = timelines.get(id).and_then(|folder| folder.record.as_ref());
+        self.heartbeat.note_record(record, session.member.now);
         let Some(folder) = timelines.get(id) else {
             if self.config.is_directory {
                 if !session.member.location_use.may_create(id, &timelines) {
@@ -280,14 +299,33 @@ impl Uploader {
         if !folder.is_empty() {
             self.seen_timeline = Some(id);
         }
-        let Some(record) = &folder.record else { return Ok(false) };
-        self.note_upload(record.last_upload);
-        self.heartbeat.confirm(record.confirmed.0);
+        self.note_recorded_end(session, folder).await?;
+        let Some(record) = record else { return Ok(false) };
         // Other leaders may have checked the folder, or deleted expired copies.
         if self.position.is_none() {
             self.window.adopt(record.window);
         }
         Ok(true)
+    }
+
+    /// Notes the last upload that the record of the cluster's folder names. A leader without a
+    /// position reads the end markers, too: they may be another leader's.
+    async fn note_recorded_end(
+        &mut self,
+        session: &mut Session<impl Host>,
+        folder: &Folder,
+    ) -> Result<(), BackupError> {
+        let mut upload = folder.record.as_ref().and_then(|record| record.last_upload);
+        if self.position.is_none() {
+            let copy_index = folder.tail.copies.last().map_or(0, |copy| copy.point.index);
+            let store = &mut InFolder(session, folder.id());
+            upload = EndMarkers::read(store, upload, copy_index).await?.last_upload.or(upload);
+        }
+        if let Some(upload) = upload {
+            self.heartbeat.note_recorded_end(upload);
+        }
+        self.note_upload(upload);
+        Ok(())
     }
 
     /// Continues the log after `end`.
@@ -360,7 +398,9 @@ impl Uploader {
         let request = LogEntries::put(&chunk, content, is_last.then_some(trailer));
         execute_in(session, self.timeline.id, request).await?;
         let Trailer { client_writes, epoch, .. } = trailer;
-        self.note_upload(is_last.then_some(UploadEnd { point: end, client_writes, epoch }));
+        let upload = is_last.then_some(UploadEnd { point: end, client_writes, epoch });
+        self.note_upload(upload);
+        self.heartbeat.note_chunk(upload, &session.member);
         Ok(end)
     }
 }

@@ -54,6 +54,12 @@ impl RestoreWindow {
         *self = Self { loss, ..recorded };
     }
 
+    /// Whether the next leader would miss a loss if it had only the `recorded` window. An oldest
+    /// copy that has expired since is harmless.
+    pub(crate) fn has_news(&self, recorded: &Self) -> bool {
+        self.loss != recorded.loss || (recorded.oldest_copy == 0 && self.oldest_copy > 0)
+    }
+
     /// Notes that points before the full copy at or after `first_index` are gone.
     pub(crate) fn note_loss(&mut self, first_index: u64, wall: UnixMs) {
         let first_index = first_index.max(self.loss.map_or(0, |loss| loss.first_index));

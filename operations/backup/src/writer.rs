@@ -6,8 +6,8 @@
 //! 1. If it has just become the leader, after a failure, and from time to time, it checks the
 //!    repository: whether it may write there (`timelines`), where the log in its folder ends, and
 //!    whether that log is its own (`resume`), and how far back it reaches (`window`).
-//! 2. It uploads the entries that the member has applied since then (`upload`), and from time to
-//!    time the timeline's `record`.
+//! 2. It uploads the entries that the member has applied since then (`upload`), and tells readers
+//!    where they end (`heartbeat`).
 //! 3. It looks whether the operator has acknowledged a gap (`gaps`), checks that the key file is
 //!    unchanged (`key`), and updates its status (`status`).
 //! 4. It starts a full copy, the deletion of expired objects (`expiry`), or a search for gaps, if
@@ -205,7 +205,7 @@ impl<H: Host> BackupWriter<H> {
         }
         let unlisted = self.uploader.unlisted.map(BackupError::Unlisted);
         let error = result.and(key_check).err().or(unlisted).as_ref().map(BackupError::to_string);
-        let error = error.or(self.uploader.heartbeat.error(&self.config)).or(self.record_error());
+        let error = error.or(self.uploader.heartbeat.error()).or(self.record_error());
         self.report(error.or(self.session.schedule.error(now)));
         if let Some((job, work)) = job {
             let timeline = self.uploader.timeline();
@@ -217,6 +217,9 @@ impl<H: Host> BackupWriter<H> {
     async fn upload(&mut self) -> Result<(), BackupError> {
         if self.uploader.is_check_due(&self.session.member) {
             self.check().await.inspect_err(|_| self.uploader.forget_position())?;
+        }
+        if !self.is_stopping {
+            self.uploader.commit_if_idle(&mut self.session).await;
         }
         let upload = self.uploader.upload(&mut self.session).await?;
         // BACKUP-8: a log is worth nothing without a full copy that it continues.

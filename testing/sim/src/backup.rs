@@ -3,7 +3,8 @@
 //!
 //! Each writer is a `task` on a `host`, which uses the store in `bucket`; `driver` runs it and its
 //! jobs. `audit` restores the moments that a status has called restorable, and compares them with
-//! the model. `jobs` hangs a copy or fills the store, and `gaps` unmounts it.
+//! the model. `jobs` hangs a copy or fills the store, `gaps` unmounts it, and `heartbeats` makes it
+//! refuse the record.
 //!
 //! The writers have two kinds of clusters below them. In `raft`, they run on the members of a
 //! `crate::cluster`. Otherwise a cluster is only one committed log (`history`), which its members
@@ -16,6 +17,7 @@ mod clone;
 mod driver;
 mod faults;
 mod gaps;
+mod heartbeats;
 mod history;
 mod host;
 mod jobs;

@@ -289,6 +289,13 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::ReadsWritesOfCopy => (Backup, 523),
         Bug::SkipsUnusableTimeline => (Backup, 153),
         Bug::TrustsListing => (Backup, 38084),
+        Bug::TrustsListingOfEndMarkers => (Backup, 0),
+        Bug::WritesNoEndMarker => (Backup, 0),
+        Bug::IdleLeaderCommitsNothing => (Backup, 0),
+        Bug::HidesBesideLatestTimeline => (Backup, 0),
+        Bug::OverwritesRecordAtOnce => (Backup, 0),
+        Bug::OverwritesRecordOften => (Backup, 0),
+        Bug::IgnoresRefusedRecord => (Backup, 0),
         Bug::CountsExpiryAsWrite => (Backup, 9600112),
         Bug::IgnoresChunksOfClone => (Backup, 820010275),
 

@@ -1,10 +1,12 @@
 //! The names and the contents of objects keep their bytes within a format.
 
 use quorate_store::codec::{Read, Wire as _};
+use quorate_store::command::END_MARKER_FORMAT;
 use quorate_store::{Ancestor, Epoch, Replaced};
 
 use super::*;
 use crate::catalog::UploadEnd;
+use crate::end_marker::MarkerName;
 use crate::record::Trailing;
 use crate::window::Loss;
 
@@ -35,6 +37,23 @@ fn a_record_keeps_its_bytes() {
     quorate_encodings::check(&number(), "record", |section| {
         section.bytes("content", &record.to_bytes());
     });
+}
+
+#[test]
+fn an_end_marker_keeps_its_name_and_its_bytes() {
+    let previous = UploadEnd { point: Point::new(1, 2, 3), client_writes: 4, epoch: epoch() };
+    let upload = UploadEnd { point: Point::new(5, 6, 7), client_writes: 8, epoch: epoch() };
+    let Request::Put(name, content) = MarkerName::after(Some(previous)).put(upload) else {
+        panic!("a marker is written with a put");
+    };
+    quorate_encodings::check(
+        &format!("data format {END_MARKER_FORMAT}"),
+        "end marker",
+        |section| {
+            section.text("name", name);
+            section.bytes("content", &content);
+        },
+    );
 }
 
 #[test]

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use quorate_store::MemberChange;
+use quorate_store::command::FIRST_FORMAT;
 
 use super::*;
 use crate::writer::BackupWriter;
@@ -17,7 +18,17 @@ pub(super) struct TestHost {
     /// The cluster commits no command.
     pub(super) has_lost_quorum: bool,
     pub(super) is_read_only: bool,
+    pub(super) refusal: Refusal,
     events: VecDeque<Event>,
+}
+
+/// The writes that the store's policy forbids.
+#[derive(Clone, Copy)]
+pub(super) enum Refusal {
+    Nothing,
+    Overwrites,
+    /// Those whose name contains this text.
+    Names(&'static str),
 }
 
 impl TestHost {
@@ -35,6 +46,7 @@ impl TestHost {
             applied: source.now(),
             digest: source.state_machine.state().digest(),
             cluster_time: source.state_machine.time(),
+            format: FIRST_FORMAT,
             cluster_id: 7,
             ancestry: source.ancestry(timeline),
             location_use: LocationUse::None,
@@ -47,6 +59,7 @@ impl TestHost {
             log: Commands(source.log.0.clone()),
             has_lost_quorum: false,
             is_read_only: false,
+            refusal: Refusal::Nothing,
             events: VecDeque::new(),
         }
     }
@@ -73,6 +86,16 @@ impl AsyncStore for TestHost {
     async fn execute(&mut self, request: Request) -> StoreResult {
         if self.is_read_only && matches!(request, Request::Put(..)) {
             return Err(BackupError::Store("read-only".into()));
+        }
+        if let Request::Put(name, _) = &request {
+            let is_refused = match self.refusal {
+                Refusal::Nothing => false,
+                Refusal::Overwrites => self.location.get(name).is_ok(),
+                Refusal::Names(text) => name.contains(text),
+            };
+            if is_refused {
+                return Err(BackupError::Store("forbidden".into()));
+            }
         }
         self.location.execute(request).await
     }
@@ -111,6 +134,14 @@ impl Host for TestHost {
         timeline.ancestors = timeline.ancestors_up_to(revision);
         timeline.id = id;
         Ok(())
+    }
+
+    async fn commit_empty(&mut self) -> Result<(), BackupError> {
+        Err(BackupError::member("the log of a test is fixed"))
+    }
+
+    async fn sleep(&mut self, duration: Duration) {
+        self.member.now += duration;
     }
 
     async fn check_key(&mut self) -> Result<(), BackupError> {

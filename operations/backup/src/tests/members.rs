@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use quorate_store::Replaced;
+use quorate_store::command::FIRST_FORMAT;
 
-use super::host::TestHost;
+use super::host::{Refusal, TestHost};
 use super::*;
 use crate::writer::BackupWriter;
 
@@ -16,6 +17,8 @@ pub(super) struct Process {
     /// The cluster commits no command.
     has_lost_quorum: bool,
     is_read_only: bool,
+    pub(super) refusal: Refusal,
+    pub(super) format: u8,
     pub(super) location_use: LocationUse,
     pub(super) backed_up: u64,
     /// Its log lacks the entries before this one.
@@ -31,6 +34,8 @@ pub(super) fn leader() -> Process {
         role: MemberRole::Leader,
         has_lost_quorum: false,
         is_read_only: false,
+        refusal: Refusal::Nothing,
+        format: FIRST_FORMAT,
         location_use: LocationUse::None,
         backed_up: 0,
         first_index: 2,
@@ -57,7 +62,17 @@ impl Source {
 impl Process {
     /// Runs a round, in which a check is due, and returns its error.
     pub(super) fn round(&mut self, source: &Source, owner: &mut Timeline) -> String {
-        self.second += 10;
+        self.round_after(10, source, owner)
+    }
+
+    /// Runs a round this number of seconds after the last one, and returns its error.
+    pub(super) fn round_after(
+        &mut self,
+        seconds: u64,
+        source: &Source,
+        owner: &mut Timeline,
+    ) -> String {
+        self.second += seconds;
         let mut host = TestHost::new(source, owner, self.first_index);
         host.member.now = Duration::from_secs(self.second);
         host.member.role = self.role;
@@ -65,8 +80,11 @@ impl Process {
         host.member.backed_up = self.backed_up;
         host.has_lost_quorum = self.has_lost_quorum;
         host.is_read_only = self.is_read_only;
+        host.refusal = self.refusal;
+        host.member.format = self.format;
         self.writer.run_on(host);
         let member = &self.writer.session.member;
+        self.second = member.now.as_secs();
         self.location_use = member.location_use;
         *owner = member.ancestry.timeline.clone().unwrap();
         self.writer.progress().error.clone()

@@ -196,7 +196,7 @@ fn an_old_backup_is_read_only() {
     let mut objects = Objects::default();
     objects.add_old(0);
     let location = objects.location();
-    assert!(location.announce(CLUSTER, Timeline::new(OLD)).is_err());
+    assert!(location.announce(CLUSTER + 1, Timeline::new(OLD)).is_err());
     assert!(location.0.execute(Request::Delete(vec![prefix_of(OLD) + RECORD])).is_err());
     location.announce(CLUSTER, Timeline::new(NEW)).unwrap();
 }

@@ -25,6 +25,8 @@ use crate::unlocked::{Unlocked, spawn_thread};
 
 /// Time for the last upload when the member stops.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Less than [`STOP_TIMEOUT`], so that a leader without a quorum stops in time.
+const EMPTY_COMMAND_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often the writer is checked for a request that hangs.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -142,6 +144,7 @@ impl Host for NodeHost<'_> {
         let ancestry = state_machine.ancestry().clone();
         let now = backups.started.elapsed();
         let cluster_time = state_machine.time();
+        let format = state_machine.format();
         // `role` locks the state again (LOCKS-1).
         drop(state_machine);
         MemberView {
@@ -151,6 +154,7 @@ impl Host for NodeHost<'_> {
             applied,
             digest,
             cluster_time,
+            format,
             has_leader: backups.base.cluster.status().leader.is_some(),
             cluster_id: backups.base.process.cluster_id(),
             ancestry,
@@ -189,6 +193,17 @@ impl Host for NodeHost<'_> {
         let operation = Operation::Member { id: 0, change };
         let proposal = self.context.backups.proposer.propose(&Requester::Member, operation);
         self.context.runtime.block_on(proposal).map(drop).map_err(BackupError::member)
+    }
+
+    async fn commit_empty(&mut self) -> Result<(), BackupError> {
+        let proposal = self.context.backups.proposer.propose(&Requester::Member, Operation::Tick);
+        let bounded = async { tokio::time::timeout(EMPTY_COMMAND_TIMEOUT, proposal).await };
+        let response = self.context.runtime.block_on(bounded).map_err(BackupError::member)?;
+        response.map(drop).map_err(BackupError::member)
+    }
+
+    async fn sleep(&mut self, duration: Duration) {
+        std::thread::sleep(duration);
     }
 
     async fn check_key(&mut self) -> Result<(), BackupError> {

@@ -48,6 +48,12 @@ pub(super) struct Bucket {
     forked_folders: BTreeSet<TimelineId>,
     /// Listings omit the log chunks and full copies from this index on.
     pub(super) unlisted_from: Option<u64>,
+    /// Listings omit the end markers whose names sort after this one.
+    pub(super) last_listed_marker: Option<String>,
+    /// The store refuses to overwrite a record.
+    pub(super) refuses_records: bool,
+    /// The number of records that it has accepted.
+    pub(super) record_writes: u64,
     /// The folders that were created in a directory. They stay without objects.
     directories: BTreeSet<String>,
     /// The members see an empty mount point instead of that directory.
@@ -91,6 +97,9 @@ impl Bucket {
             capacity_bytes: None,
             forked_folders: BTreeSet::new(),
             unlisted_from: None,
+            last_listed_marker: None,
+            refuses_records: false,
+            record_writes: 0,
             directories: BTreeSet::new(),
             is_unmounted: false,
             injected_faults: 0,
@@ -204,6 +213,9 @@ impl Bucket {
             Request::Put(..) if self.capacity_bytes.is_some_and(is_full) => {
                 return Err(store_error("no space left"));
             }
+            Request::Put(name, _) if self.refuses_records && name.ends_with("/record") => {
+                return Err(store_error("too many versions"));
+            }
             Request::Put(name, content) => self.put(name, content, sender),
             Request::ListFolders(folder) => {
                 let names: BTreeSet<_> = self.objects.keys().chain(&self.directories).collect();
@@ -227,6 +239,9 @@ impl Bucket {
     }
 
     fn is_listed(&self, name: &str) -> bool {
+        if name.contains("/ends/") {
+            return self.last_listed_marker.as_deref().is_none_or(|last| name <= last);
+        }
         let Some(first_unlisted) = self.unlisted_from else { return true };
         let index = name.rsplit_once('/').and_then(|(_, numbers)| numbers.get(..20)?.parse().ok());
         index.is_none_or(|index: u64| index < first_unlisted)
@@ -247,6 +262,7 @@ impl Bucket {
                 self.folders.insert(0, id);
             }
         }
+        self.record_writes += u64::from(name.ends_with("/record"));
         let content = Some(content.into());
         self.objects.insert(name, StoredObject { sender, content });
     }

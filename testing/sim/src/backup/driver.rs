@@ -9,6 +9,7 @@ use quorate_backup::{
 };
 use quorate_member::transfer::Sending;
 use quorate_member::{HoldPurpose, StateMachine};
+use quorate_store::command::{FIRST_FORMAT, FORMAT};
 use quorate_store::{Requester, TimelineId, Values};
 
 use super::history::MemberLog;
@@ -105,6 +106,7 @@ impl BackupWorld {
             // If a quarantined member uploads this, restores fail.
             digest: state_machine.state().digest() ^ u64::from(role == MemberRole::Quarantined),
             cluster_time: state_machine.time(),
+            format: if self.now >= self.plan.upgrade_ms { FORMAT } else { FIRST_FORMAT },
             has_leader: self.now >= member.isolated_until,
             cluster_id: history.cluster_id,
             ancestry: history.ancestry(state_machine),
@@ -149,6 +151,7 @@ impl BackupWorld {
                 let is_stale = self.histories[sender.cluster].leader != id;
                 self.stats.stale_uploads += u64::from(is_stale && name.contains("log/"));
                 self.note(format_args!("member {id}: put {name}"));
+                self.check_write_rate(id, name);
             }
             Request::Delete(names) => {
                 let copies = names.iter().filter(|name| name.contains("full/"));

@@ -104,6 +104,15 @@ impl Host for SimHost {
         self.confirm(Barrier::Branch(change)).await
     }
 
+    async fn commit_empty(&mut self) -> Result<(), BackupError> {
+        self.confirm(Barrier::Write).await
+    }
+
+    async fn sleep(&mut self, duration: Duration) {
+        let now = self.call(|world, _| world.now).await;
+        self.link.sleep_until(now + duration.as_millis() as u64).await;
+    }
+
     async fn check_key(&mut self) -> Result<(), BackupError> {
         self.call(|world, id| {
             world.members[id].process.has_ended_round = true;

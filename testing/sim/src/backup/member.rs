@@ -1,6 +1,6 @@
 //! A member: its state, its clock, what it believes about its role, and its current process.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::path::Path;
 use std::rc::Rc;
@@ -66,6 +66,8 @@ pub(super) struct Process {
     is_idle: bool,
     /// The background threads, and when each continues. The writer has abandoned all but the last.
     pub(super) jobs: Vec<(u64, BackupJob, JobStage)>,
+    /// When the store last received a write of each name from its writer.
+    pub(super) written_ms: BTreeMap<String, u64>,
     /// When its last successful full copy began.
     pub(super) last_copy_ms: Option<u64>,
     started_ms: u64,
@@ -109,6 +111,7 @@ impl Process {
             is_idle: false,
             inbox: VecDeque::new(),
             jobs: Vec::new(),
+            written_ms: BTreeMap::new(),
             last_copy_ms: None,
             started_ms: now,
         }

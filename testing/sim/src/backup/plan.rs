@@ -43,6 +43,8 @@ pub(super) struct BackupPlan {
     pub(super) round_ms: u64,
     /// Length of the phase with faults.
     pub(super) rounds: u64,
+    /// When the cluster gets the data format with end markers.
+    pub(super) upgrade_ms: u64,
     pub(super) members: usize,
     /// Whether a second cluster has the same location.
     pub(super) has_rival: bool,
@@ -67,6 +69,7 @@ impl BackupPlan {
             writer: draw_writer(rng, round_ms),
             round_ms,
             rounds: 30 + rng.below(70),
+            upgrade_ms: *rng.pick(&[0, 0, 0, 15 * round_ms, u64::MAX]),
             members: *rng.pick(&[1, 2, 3, 3]),
             has_rival: rng.one_in(3),
             backlog_entries: if is_lossless {
@@ -94,6 +97,7 @@ fn draw_writer(rng: &mut Rng, round_ms: u64) -> WriterConfig {
         seed: 0,
         upload_interval: rounds(1),
         heartbeat_interval: rounds(HEARTBEAT_ROUNDS),
+        record_interval: rounds(*rng.pick(&[20, 60, 300])),
         follower_interval: rounds(1) / 2,
         check_interval: (min_check, min_check + rounds(rng.below(10))),
         clock_confirmation: rounds(1 + rng.below(10)),

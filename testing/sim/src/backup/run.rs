@@ -32,7 +32,7 @@ pub fn backup(seed: u64, trace: Trace) -> BackupStats {
     world.audit(count);
     world.acknowledge_gaps();
     world.restart_follower_with_other_key();
-    match world.rng.below(7) {
+    match world.rng.below(8) {
         0 => world.corrupt_copies(),
         1 => world.roll_back_cluster(),
         2 => world.clone_cluster(),
@@ -40,6 +40,7 @@ pub fn backup(seed: u64, trace: Trace) -> BackupStats {
         4 if world.plan.writer.is_directory && !world.plan.has_rival => world.unmount(),
         4 => world.hang_copy(),
         5 => world.shorten_listings(),
+        6 => world.refuse_record(),
         _ => world.fill_store(),
     }
     world.final_stats()
@@ -242,6 +243,10 @@ impl BackupWorld {
         let cluster = self.owner().expect("it has caught up");
         let leader = self.histories[cluster].leader;
         self.plan.is_lossless = false;
+        // A write of an end marker that has failed breaks the chain of their names.
+        self.write_marker(cluster);
+        self.catch_up();
+        let last_end_marker = self.last_object("ends").unwrap_or_default();
         self.write_marker(cluster);
         let index = self.histories[cluster].last_index();
         self.catch_up();
@@ -250,6 +255,7 @@ impl BackupWorld {
         self.promises.clear();
         self.is_location_used = false;
         self.bucket.borrow_mut().unlisted_from = Some(index);
+        self.bucket.borrow_mut().last_listed_marker = Some(last_end_marker);
         let catalog = self.repository().catalog().expect("no faults");
         let restored = self.restore(&catalog, RecoveryTarget::Latest);
         assert!(restored.is_err(), "BACKUP-3: {restored:?} lacks entry {index}");
@@ -261,6 +267,7 @@ impl BackupWorld {
         });
         assert!(has_noticed, "BACKUP-3: the leader does not report a short listing");
         self.bucket.borrow_mut().unlisted_from = None;
+        self.bucket.borrow_mut().last_listed_marker = None;
         self.catch_up();
         self.stats.short_listings += 1;
     }

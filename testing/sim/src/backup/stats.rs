@@ -51,6 +51,8 @@ pub struct BackupStats {
     pub acknowledged_gaps: u64,
     /// Backups that continued after their volume was not mounted.
     pub unmounts: u64,
+    /// Leaders that have reported a record that the store refused.
+    pub refused_records: u64,
     /// Listings that lacked the last uploads.
     pub short_listings: u64,
     /// Restores that refused to skip lost uploads, or a newer timeline.

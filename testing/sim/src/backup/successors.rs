@@ -79,7 +79,7 @@ impl BackupWorld {
     }
 
     /// `None` if founders would wait, because the backup lacks uploads or a full copy.
-    fn survey(&self) -> Option<Backup> {
+    pub(super) fn survey(&self) -> Option<Backup> {
         match self.location(false).survey() {
             Ok(survey) => Some(survey.expect("the first cluster has backed up a write")),
             Err(BackupError::EndsEarly { .. } | BackupError::Unrestorable(..)) => None,
@@ -119,15 +119,6 @@ impl BackupWorld {
         self.bucket.borrow_mut().faults = StoreFaults::default();
         self.catch_up();
         self.audit(1);
-    }
-
-    fn check_heartbeats(&mut self) {
-        for _ in 0..3 {
-            let before = self.survey();
-            self.run_rounds(HEARTBEAT_ROUNDS);
-            let after = self.survey();
-            assert_ne!(before, after, "FOLDER-4: an idle cluster looks dead");
-        }
     }
 
     fn serve_with_faults(&mut self, cluster: usize) {
@@ -285,6 +276,7 @@ impl BackupWorld {
         self.histories[cluster].commit_as(&Requester::Member, &expiry, self.now, wall);
         self.await_upload(cluster);
         assert!(self.survey().is_some(), "TIMELINE-2: an idle cluster blocks a restore");
+        self.check_heartbeats_of_replaced(cluster);
         self.write_marker(cluster);
         self.await_upload(cluster);
         let have_noticed = (0..MAX_CATCH_UP_ROUNDS).any(|_| {

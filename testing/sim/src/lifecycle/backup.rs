@@ -115,6 +115,7 @@ impl Site {
             applied: Point::of(&state_machine, UnixMs(self.now_ms)),
             digest: state_machine.state().digest(),
             cluster_time: state_machine.time(),
+            format: state_machine.format(),
             has_leader: true,
             cluster_id,
             ancestry: ancestry.clone(),
@@ -198,6 +199,14 @@ impl Host for OneRound<'_> {
     async fn branch(&mut self, change: MemberChange) -> Result<(), BackupError> {
         self.outcome.branch = Some(change);
         pending().await
+    }
+
+    async fn commit_empty(&mut self) -> Result<(), BackupError> {
+        Err(BackupError::member("the cluster does not run during a round"))
+    }
+
+    async fn sleep(&mut self, duration: Duration) {
+        self.member.now += duration;
     }
 
     async fn check_key(&mut self) -> Result<(), BackupError> {

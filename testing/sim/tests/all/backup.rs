@@ -36,6 +36,8 @@ fn every_promised_moment_is_restored_despite_faults() {
     // FOLDER-6
     check("an undo after a fork", |run| run.undo_reads);
     check("an undo that is refused", |run| run.refused_undo_reads);
+    // RECORD-1, RECORD-2, RECORD-3
+    check("a refused record", |run| run.refused_records);
     // BACKUP-3, BACKUP-18, TIMELINE-2
     check("a short listing", |run| run.short_listings);
     check("a restore that is refused", |run| run.refused_restores);
