@@ -776,7 +776,10 @@ fn check_history(host: &mut impl Host, received: &StateMachine) -> Result<(), Ha
 fn is_fork(local: &StateMachine, received: &StateMachine, is_trusted: bool) -> bool {
     let (local_index, local_term) = local.applied();
     let (index, term) = received.applied();
-    let comparison = local.ancestry().compare(received.ancestry());
+    let mut comparison = local.ancestry().compare(received.ancestry());
+    if planted!(IgnoresEpochsOfState) {
+        comparison = Comparison::Unknown;
+    }
     // Along one log, terms never decrease.
     if comparison.is_conflict() || index <= local_index && term > local_term {
         return true;

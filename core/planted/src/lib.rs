@@ -458,6 +458,10 @@ bugs! {
     // Forks and rescues.
     /// A follower takes an entry with its own term and index for its own, without comparing them.
     TrustsEqualTerms,
+    /// A member compares a received state only with its own last write, which a compaction hides.
+    IgnoresEpochsOfState,
+    /// A member installs a state that has forgotten its last term, and keeps no copy of its files.
+    ReplacesUnprovenPast,
     /// A rescue acts although the cluster can recover by itself.
     ForcesDespiteLeader,
     /// A rescue keeps the cluster's id, so old members and the new one accept each other.

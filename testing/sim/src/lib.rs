@@ -46,7 +46,8 @@ pub use cluster::{
 pub use lifecycle::{
     Excuse, LifecycleStats, Sweep, SweepOutcome, SweepStats, disaster,
     disaster_beside_other_cluster, join, loss_during_promotion, lost_end_of_log, peer_admission,
-    return_after_rescue, return_to_earlier_state, shared_backup_location, write_admission,
+    return_after_rescue, return_to_earlier_state, shared_backup_location,
+    state_of_rolled_back_majority, write_admission,
 };
 pub use plan::Plan;
 pub use rng::Rng;

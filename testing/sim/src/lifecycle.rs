@@ -41,6 +41,7 @@ pub(crate) use ages::{full_quota_after_restarts, retention_with_restarts};
 pub use bystander::{disaster_beside_other_cluster, shared_backup_location};
 pub use disaster::{disaster, loss_during_promotion};
 pub(crate) use forks::rescue_with_other_timeline;
+pub use forks::state_of_rolled_back_majority;
 pub use join::join;
 pub use lost_end::lost_end_of_log;
 pub(crate) use moves::{moved_hosts, reused_addresses};

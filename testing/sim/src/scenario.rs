@@ -13,7 +13,8 @@ use crate::cluster::{
 use crate::lifecycle::{
     disaster, disaster_beside_other_cluster, full_quota_after_restarts, join, peer_admission,
     rescue_with_other_timeline, retention_with_restarts, return_after_rescue,
-    return_to_earlier_state, shared_backup_location, small_newcomer, sweep_case, write_admission,
+    return_to_earlier_state, shared_backup_location, small_newcomer, state_of_rolled_back_majority,
+    sweep_case, write_admission,
 };
 use crate::migration;
 use crate::runs::{self, KINDS};
@@ -81,6 +82,7 @@ impl Scenario {
             Self::Peers => peer_admission(seed, trace).tally,
             Self::Join => join(seed, trace).tally,
             Self::Rescue if seed % 41 == 40 => rescue_with_other_timeline(seed, trace).tally,
+            Self::Rescue if seed % 41 == 2 => state_of_rolled_back_majority(seed, trace).tally,
             Self::Rescue => disaster(seed, trace).tally,
             Self::TwoClusters if seed % 3 == 2 => shared_backup_location(seed, trace).tally,
             Self::TwoClusters => disaster_beside_other_cluster(seed, trace).tally,
@@ -218,6 +220,8 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
 
         // Forks and rescues.
         Bug::TrustsEqualTerms => (Rescue, 861),
+        Bug::IgnoresEpochsOfState => (Rescue, 2),
+        Bug::ReplacesUnprovenPast => (Rescue, 43),
         Bug::NeedsIdentityFile => (Rescue, 34),
         Bug::SkipsDamagedSource => (Rescue, 40),
         Bug::ComparesOnlyIndexes => (Rescue, 46),

@@ -1,4 +1,7 @@
 //! Receives a peer's state: appends its values to the log, and builds its index beside the old one.
+//!
+//! FORK-3: a member keeps a copy of its files before it installs a state that nothing shows to have
+//!     its writes. It does not stop: usually it has only been down for a long time.
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow::{self, Break, Continue};
@@ -7,8 +10,9 @@ use std::sync::mpsc::{Receiver, TryRecvError, channel};
 use bytes::Bytes;
 use quorate_log::{EntryAt, LogError};
 use quorate_member::transfer::Receiving;
-use quorate_member::{LogRequest, StateMachine};
+use quorate_member::{LogRequest, Quarantine, StateMachine};
 use quorate_planted::planted;
+use quorate_store::Comparison;
 
 use crate::worker::{TransferError, Worker};
 
@@ -105,7 +109,11 @@ impl ReceiveJob {
         worker: &mut impl Worker,
     ) -> Result<ControlFlow<ReceivedState, bool>, TransferError> {
         let Some((_, locations)) = self.unsynced.front() else {
-            return self.finish().map(Break);
+            let state = self.finish()?;
+            if state.as_ref().is_some_and(|state| may_lack_writes(worker, state)) {
+                worker.keep_files()?;
+            }
+            return Ok(Break(state));
         };
         let locations = match locations.as_ref().map(|receiver| worker.response(receiver)) {
             None => Vec::new(),
@@ -125,4 +133,21 @@ impl ReceiveJob {
         let state = receiving.finish().map_err(|halt| TransferError::Invalid(halt.to_string()))?;
         Ok(Some(Box::new(state)))
     }
+}
+
+/// Whether this member's files may be the last copy of a write, once `received` replaces them
+/// (FORK-3). If the pasts are known to diverge, the driver stops the member instead.
+fn may_lack_writes(worker: &mut impl Worker, received: &StateMachine) -> bool {
+    if planted!(ReplacesUnprovenPast) {
+        return false;
+    }
+    let quarantine = worker.member(|member, _| member.consensus().quarantine());
+    if matches!(quarantine, Some(Quarantine::Lost { .. })) {
+        // The files were kept when the transfer began, unless the leader has this log (REPAIR-5).
+        return false;
+    }
+    worker.read(|local| {
+        let comparison = local.ancestry().compare(received.ancestry());
+        comparison == Comparison::Unknown && !local.store().is_unused()
+    })
 }

@@ -233,7 +233,7 @@ impl Worker for JobThread<'_> {
     fn keep_files(&mut self) -> Result<(), LogError> {
         let copy =
             aside::keep_copy(self.disk.path()).map_err(|error| refused("copy", ".", &error))?;
-        tracing::warn!(directory = %copy.display(), "kept a copy of the data that the repair replaces");
+        tracing::warn!(directory = %copy.display(), "kept a copy of the data that the received state replaces");
         Ok(())
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use quorate_sim::{
     LifecycleStats, Trace, disaster, disaster_beside_other_cluster, join, loss_during_promotion,
     lost_end_of_log, peer_admission, return_after_rescue, return_to_earlier_state,
-    shared_backup_location, write_admission,
+    shared_backup_location, state_of_rolled_back_majority, write_admission,
 };
 
 fn assert_reached(run: fn(u64, Trace) -> LifecycleStats, seeds: u64, decisions: &[&str]) {
@@ -118,6 +118,13 @@ fn a_cluster_shares_its_backup_location_with_a_clone_or_a_trial_restore() {
         "restores another cluster's backup",
     ];
     assert_reached(shared_backup_location, 40, &decisions);
+}
+
+/// FORK-1, FORK-3
+#[test]
+fn the_compacted_state_of_a_rolled_back_majority_never_replaces_the_last_copy() {
+    let decisions = ["stops for a state", "installs an unproven state"];
+    assert_reached(state_of_rolled_back_majority, 4, &decisions);
 }
 
 /// FORK-1: in this run, a leader that was rolled back sends its state to a quarantined member.
