@@ -115,3 +115,6 @@ impl Store {
         revision > self.oldest() && self.mirror().is_none() && !has_write
     }
 }
+
+#[cfg(test)]
+mod tests;
