@@ -23,6 +23,7 @@ const SAMPLES: &[(&str, u64)] = &[
     ("377386695", 0x04c0_fb0e_9ca9_c1ff),
     ("format-7", 0x9c29_d024_baca_45fa),
     ("format-8", 0x9a0f_e024_1036_d518),
+    ("format-9", 0xca86_7340_7cd1_5d42),
 ];
 
 #[test]
@@ -137,6 +138,21 @@ fn backups_of_format_8_are_restored() {
 #[test]
 fn the_snapshot_of_format_8_is_restored() {
     check_snapshot("format-8");
+}
+
+#[test]
+fn directories_of_format_9_open() {
+    check_directories("format-9");
+}
+
+#[test]
+fn backups_of_format_9_are_restored() {
+    check_backups("format-9");
+}
+
+#[test]
+fn the_snapshot_of_format_9_is_restored() {
+    check_snapshot("format-9");
 }
 
 fn check_directories(name: &str) {

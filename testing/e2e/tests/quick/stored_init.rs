@@ -27,6 +27,11 @@ fn the_init_files_of_format_8_start_a_cluster() {
     check_init_files("format-8");
 }
 
+#[test]
+fn the_init_files_of_format_9_start_a_cluster() {
+    check_init_files("format-9");
+}
+
 fn check_init_files(name: &str) {
     let sample = Sample::unpack(name);
     // The certificates expire, so the programs run at the time of the sample.
