@@ -26,7 +26,7 @@ pub(crate) fn sources(
     options: &Options,
 ) -> Vec<String> {
     let mut lines = Vec::new();
-    for timeline in timelines {
+    for (position, timeline) in timelines.iter().enumerate() {
         let sources = || timeline.sources.iter().map(|position| &survey.sources[*position]);
         // A restore point or a snapshot belongs to no cluster, and has the id 0.
         let cluster = sources().filter_map(|source| source.cluster).find(|id| *id != 0);
@@ -34,6 +34,14 @@ pub(crate) fn sources(
         let remark = if timeline.is_optional { ", used only with --timeline" } else { "" };
         lines.push(format!("Timeline of {}{cluster}{remark}:", timeline.name));
         lines.extend(sources().flat_map(|source| describe_source(source, options.is_verbose)));
+        let mut newer = timelines[..position].iter();
+        if let Some(newer) = newer.find(|newer| timeline.may_precede(newer, &survey.sources)) {
+            lines.push(format!(
+                "  It may be an earlier part of the timeline of {}, but too little of their logs is \
+                 left to compare them.",
+                newer.name
+            ));
+        }
     }
     for empty in survey.servers.iter().filter(|server| server.source.is_none()) {
         lines.push(format!("{} has no readable data.", empty.server.name));

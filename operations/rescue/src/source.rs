@@ -197,6 +197,7 @@ impl Source {
         self.files = Files::of(scratch.disk().clone());
         self.checkpoints = vec![(term, index)];
         self.summary = Summary::of(&restored.state_machine);
+        self.past = self.summary.ancestry.clone();
         Ok(())
     }
 

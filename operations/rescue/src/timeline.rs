@@ -11,7 +11,7 @@ use std::cmp::Reverse;
 
 use quorate_log::{FoundEntry, Run};
 use quorate_planted::planted;
-use quorate_store::Comparison::{Equal, Prefix};
+use quorate_store::Comparison::{Equal, Prefix, Unknown};
 use quorate_store::command::CONVERTED_FORMAT;
 use quorate_store::{Ancestry, Command};
 
@@ -196,6 +196,15 @@ impl FoundTimeline {
                     .is_some_and(|write| state_machine.store().lacks_write(write))
         });
         Ok(())
+    }
+
+    /// Whether only the lack of a proof keeps it apart from a newer timeline.
+    pub(crate) fn may_precede(&self, newer: &Self, sources: &[Source]) -> bool {
+        let ours = &sources[self.newest];
+        let theirs = &sources[newer.newest];
+        is_same_cluster(ours, theirs)
+            && ours.past.compare(&theirs.past) == Unknown
+            && newer.sources.iter().all(|at| !contradicts(ours, &sources[*at]))
     }
 
     /// Its newest entry that is known to be committed.

@@ -141,12 +141,17 @@ fn checkpoint_of(side: usize, index: u64) -> Source {
 fn a_source_from_before_a_fork_belongs_to_both_sides() {
     let sources = [checkpoint_of(0, 8), checkpoint_of(1, 8), checkpoint_of(0, 4)];
     assert_eq!(group_positions(&sources), [[0, 2], [1, 2]]);
+    let found = group(&sources, None, true).unwrap();
+    assert!(!found[1].may_precede(&found[0], &sources));
 }
 
 #[test]
 fn a_log_without_the_start_of_its_term_joins_only_through_a_shared_command() {
     let damaged = Remains { side: 0, checkpoint: 3, entries: 7..=7, commit: 7 };
-    assert_eq!(group_positions(&[checkpoint_of(0, 8), damaged.source()]), [[0], [1]]);
+    let sources = [checkpoint_of(0, 8), damaged.source()];
+    assert_eq!(group_positions(&sources), [[0], [1]]);
+    let found = group(&sources, None, true).unwrap();
+    assert!(found[1].may_precede(&found[0], &sources));
     let witness = Remains { side: 0, checkpoint: 6, entries: 7..=8, commit: 8 };
     let sources = [checkpoint_of(0, 8), damaged.source(), witness.source()];
     assert_eq!(group_positions(&sources), [[0, 1, 2]]);
