@@ -30,7 +30,7 @@ mod syncs;
 
 pub use checks::member::certificate_expiry;
 pub use checks::settings::settings_checksum;
-pub use checks::timelines::two_timelines_advice;
+pub use checks::timelines::{reported_ancestry, two_timelines_advice};
 pub use checks::voters::describe_tolerance;
 pub use checks::work::work_problem;
 pub use cluster::{Names, RESCUE_WITHOUT_PATH, is_local_only, member_name, rescue_command};

@@ -8,8 +8,9 @@ use quorate_proto::inspect::{
     Member, MemberStatus, MembersResponse, Setting, SlowSyncs, VoterFault, VoterFaultKind,
     WorkProblem,
 };
+use quorate_store::codec::Wire as _;
 use quorate_store::mirror::Mirror;
-use quorate_store::{Alarm, AlarmBy, AlarmKind, Revision};
+use quorate_store::{Alarm, AlarmBy, AlarmKind, Ancestry, Revision};
 
 use VoterFaultKind::{Behind, Disconnected, NotServing, Silent};
 
@@ -222,6 +223,15 @@ const MEMBERS: &[Case] = &[
     ("a replica votes", |site| {
         site.report.size = 3;
         site.status(2).has_replica_flag = true;
+    }),
+    ("two members were rolled back", |site| {
+        for (id, command) in [(1, b"new"), (2, b"new"), (3, b"old")] {
+            let mut ancestry = Ancestry::default();
+            ancestry.epochs.append(3, 2, command);
+            let mut bytes = Vec::new();
+            ancestry.encode(&mut bytes);
+            site.status(id).ancestry = bytes.into();
+        }
     }),
     ("another cluster runs on some servers", |site| {
         site.disconnect(3, false);

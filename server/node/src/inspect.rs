@@ -25,6 +25,7 @@ use quorate_proto::inspect::{
 };
 use quorate_secret::Flaw;
 use quorate_store::Store;
+use quorate_store::codec::Wire as _;
 use quorate_store::command::FORMAT;
 use tokio::time::timeout;
 
@@ -291,6 +292,8 @@ impl Inspector {
         let live_bytes = store.live_bytes();
         let last_write = self.last_write_of(store);
         let lineage = Lineage::of(state_machine.membership().members().values());
+        let mut ancestry = Vec::new();
+        state_machine.ancestry().encode(&mut ancestry);
         let corrupt_keys = self.base.unrepaired.keys(store);
         // A new cluster gets its format with its first command.
         let data_format = if state_machine.is_new() { 0 } else { state_machine.format() };
@@ -326,6 +329,7 @@ impl Inspector {
             work_problems: self.background().problems.into_iter().map(work_problem).collect(),
             last_write: Some(last_write),
             lineage: lineage.encode(),
+            ancestry: ancestry.into(),
             other_timelines: self.other_timelines(),
             moved_directories: self.disk_usage.moved.lock().clone(),
             evicted_connections: self.evicted_connections(),

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use quorate_proto::inspect::{Finding, LastWrite, Severity};
+use quorate_proto::inspect::{Finding, LastWrite, MemberStatus, Severity};
+use quorate_store::Ancestry;
+use quorate_store::codec::{Read, Wire as _};
 
 use crate::cluster::Cluster;
 use crate::finding::Check;
@@ -15,6 +17,11 @@ pub fn two_timelines_advice(rescue: &str) -> String {
          want. It compares the two, changes nothing, and prints the command that keeps one. If the \
          clusters are unrelated, check --initial-cluster and the peer URLs"
     )
+}
+
+/// The past that a member reports. For an older build, it compares as unknown with any other.
+pub fn reported_ancestry(status: &MemberStatus) -> Ancestry {
+    Ancestry::decode(&mut Read::new(status.ancestry.clone())).unwrap_or_default()
 }
 
 fn other_backup_advice(rescue: &str) -> String {
@@ -39,12 +46,32 @@ pub(super) fn check(cluster: &Cluster<'_>) -> Vec<Finding> {
     }
     let splits = others.values().map(|members| other_cluster(cluster, ours, members));
     let mut findings: Vec<_> = splits.collect();
+    findings.extend(diverged_members(cluster));
     let mut backups = statuses().flat_map(|status| &status.backup);
     if let Some(backup) = backups.find(|backup| !backup.other_timeline.is_empty()) {
         let action = other_backup_advice(&cluster.rescue_command());
         findings.push(two_timelines(&backup.other_timeline, &action));
     }
     findings
+}
+
+/// Two members that are connected, although each has committed a command that the other lacks.
+/// Without a leader, neither of them notices that.
+fn diverged_members(cluster: &Cluster<'_>) -> Option<Finding> {
+    let pasts: Vec<_> =
+        cluster.statuses().map(|(member, status)| (member.id, reported_ancestry(status))).collect();
+    for (position, (one, ours)) in pasts.iter().enumerate() {
+        let mut others = pasts[position + 1..].iter();
+        if let Some((other, _)) = others.find(|(_, theirs)| ours.compare(theirs).is_conflict()) {
+            let cause = format!(
+                "{} and {} have committed different entries",
+                cluster.name(*one),
+                cluster.name(*other)
+            );
+            return Some(two_timelines(&cause, &two_timelines_advice(&cluster.rescue_command())));
+        }
+    }
+    None
 }
 
 fn two_timelines(cause: &str, action: &str) -> Finding {

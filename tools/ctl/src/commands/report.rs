@@ -9,13 +9,15 @@ use futures_util::future::join_all;
 use quorate_client::cli::failure::Failure;
 use quorate_client::{Client, Error, Reason, Settings};
 use quorate_diagnosis::{
-    Check, RESCUE_WITHOUT_PATH, note_running, rescue_command, two_timelines_advice,
+    Check, RESCUE_WITHOUT_PATH, note_running, reported_ancestry, rescue_command,
+    two_timelines_advice,
 };
 use quorate_member::check_retries;
 use quorate_member::handshake::Lineage;
 use quorate_proto::inspect::{
     Finding, LastWrite, Member, MembersRequest, MembersResponse, Severity,
 };
+use quorate_store::Ancestry;
 
 use crate::context::member_client;
 
@@ -125,6 +127,7 @@ struct Side<'a> {
     endpoints: Vec<&'a str>,
     last_write: LastWrite,
     lineage: Lineage,
+    ancestry: Ancestry,
 }
 
 fn has_leader(cluster: &MembersResponse) -> bool {
@@ -200,12 +203,15 @@ impl<'a> Side<'a> {
         let status = response.members.iter().find(|member| member.id == id)?.status.as_ref()?;
         let last_write = status.last_write?;
         let lineage = Lineage::decode(&status.lineage)?;
-        Some(Self { endpoints: vec![endpoint], last_write, lineage })
+        let ancestry = reported_ancestry(status);
+        Some(Self { endpoints: vec![endpoint], last_write, lineage, ancestry })
     }
 
-    fn is_same_timeline(&self, other: &Self) -> bool {
+    /// A member that is far behind, or has an older build, is no sign of a split brain.
+    fn may_be_same_timeline(&self, other: &Self) -> bool {
         self.last_write.cluster_id == other.last_write.cluster_id
             && self.lineage.conflict(&other.lineage).is_none()
+            && !self.ancestry.compare(&other.ancestry).is_conflict()
     }
 }
 
@@ -215,7 +221,7 @@ fn describe_sides<'a>(members: impl Iterator<Item = Side<'a>>) -> Option<String>
     members.sort_by_key(|member| std::cmp::Reverse(member.last_write.revision));
     let mut sides = Vec::<Side<'_>>::new();
     for member in members {
-        match sides.iter_mut().find(|side| side.is_same_timeline(&member)) {
+        match sides.iter_mut().find(|side| side.may_be_same_timeline(&member)) {
             Some(side) => side.endpoints.extend(member.endpoints),
             None => sides.push(member),
         }
@@ -295,6 +301,7 @@ mod tests {
             endpoints: vec![endpoint],
             last_write: LastWrite { cluster_id: 7, revision, ..LastWrite::default() },
             lineage: Lineage::decode(lineage).unwrap(),
+            ancestry: Ancestry::default(),
         };
         let members = [("a", 2, "1=a"), ("b", 3, "1=a,2=b"), ("c", 21, "1=c,2=d")];
         assert_eq!(describe_sides(members.map(side).into_iter().take(2)), None);
@@ -302,5 +309,19 @@ mod tests {
         let sides =
             "(7: c, whose last write is revision 21; 7: b, a, whose last write is revision 3)";
         assert!(text.ends_with(sides), "{text}");
+    }
+
+    #[test]
+    fn a_copy_of_a_cluster_that_has_run_is_another_side() {
+        let mut sides = Vec::new();
+        for (endpoint, command) in [("a", b"original"), ("b", b"original"), ("c", b"the copy")] {
+            let mut ancestry = Ancestry::default();
+            ancestry.epochs.append(3, 2, command);
+            let last_write = LastWrite { cluster_id: 7, revision: 2, ..LastWrite::default() };
+            let lineage = Lineage::default();
+            sides.push(Side { endpoints: vec![endpoint], last_write, lineage, ancestry });
+        }
+        let text = describe_sides(sides.into_iter()).unwrap();
+        assert!(text.contains("7: a, b, whose") && text.contains("7: c, whose"), "{text}");
     }
 }
