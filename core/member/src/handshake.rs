@@ -584,8 +584,8 @@ impl Handshake {
         }
         let Some(ours) = view.timeline() else { return Ok(()) };
         let Some((id, root)) = theirs.timeline else { return Ok(()) };
-        // A hello has no epochs, so it shows no fork. A member that has diverged is admitted, learns
-        // that from the leader's log or state, and stops (FORK-1).
+        // A hello has no epochs, so it shows no fork. A member that has diverged is admitted,
+        // learns that from the leader's log or state, and stops (FORK-1).
         let timeline = Some(Timeline { root, ..Timeline::new(id) });
         let past = Ancestry { timeline, ..Ancestry::default() };
         if past.compare(view.state_machine.ancestry()) == Comparison::Separate {

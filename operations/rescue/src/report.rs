@@ -37,8 +37,8 @@ pub(crate) fn sources(
         let mut newer = timelines[..position].iter();
         if let Some(newer) = newer.find(|newer| timeline.may_precede(newer, &survey.sources)) {
             lines.push(format!(
-                "  It may be an earlier part of the timeline of {}, but too little of their logs is \
-                 left to compare them.",
+                "  It may be an earlier part of the timeline of {}, but too little of their logs \
+                 is left to compare them.",
                 newer.name
             ));
         }
