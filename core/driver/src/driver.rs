@@ -787,5 +787,7 @@ fn is_fork(local: &StateMachine, received: &StateMachine, is_trusted: bool) -> b
     let write = local.store().newest_write();
     let lacks_write = is_trusted && write.is_some_and(|write| received.store().lacks_write(write));
     // An older state is harmless: this member has caught up meanwhile, or replays its log on it.
-    index >= local_index && (comparison == Comparison::Extends || lacks_write)
+    // Its last command may be in progress, and so follow the applied index.
+    let is_past_last_command = index >= local.ancestry().epochs.last().last_index;
+    comparison == Comparison::Extends && is_past_last_command || lacks_write && index >= local_index
 }

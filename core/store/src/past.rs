@@ -104,7 +104,8 @@ impl Store {
     /// The revision and the time of its newest write, if the history has it. A mirror has none: its
     /// revisions are those of its source, and may repeat.
     pub fn newest_write(&self) -> Option<(Revision, UnixMs)> {
-        let change = self.changes(self.revision()).next()?;
+        let change =
+            self.changes(self.revision()).next().filter(|one| one.revision == self.revision())?;
         (change.wall.0 > 0 && self.mirror().is_none()).then_some((change.revision, change.wall))
     }
 
