@@ -72,7 +72,11 @@ impl Ancestry {
             return Some(last.last_index <= same.last_index);
         }
         let has_all_epochs = other.timeline.is_some() && other.epochs.0.len() < MAX_EPOCHS;
-        let is_older = other.epochs.0.first().is_none_or(|first| last.term < first.term);
+        let is_older = other
+            .epochs
+            .0
+            .first()
+            .is_none_or(|first| last.term < first.term && last.last_index < first.last_index);
         (has_all_epochs || !is_older).then_some(false)
     }
 

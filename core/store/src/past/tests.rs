@@ -267,6 +267,10 @@ fn the_last_epoch_alone_never_gives_a_wrong_answer() {
                 assert!(!answer.is_same_log(), "{case:?}");
             } else if let Some(common) = common_entries(one, other) {
                 assert!(is_true(answer, one, other, common), "{case:?}");
+                let last_index = upload.epochs.last().last_index;
+                let is_ahead = last_index > other.state.ancestry().epochs.last().last_index;
+                let may_be_unknown = last_index == 0 || is_ahead || other.has_forgotten(one);
+                assert!(answer != Comparison::Unknown || may_be_unknown, "{case:?}");
             }
         }
     }
