@@ -219,7 +219,7 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::ChecksLogOfKnownProcess => (Join, 1687),
 
         // Forks and rescues.
-        Bug::TrustsEqualTerms => (Rescue, 861),
+        Bug::TrustsEqualTerms => (Rescue, 262),
         Bug::IgnoresEpochsOfState => (Rescue, 2),
         Bug::ReplacesUnprovenPast => (Rescue, 43),
         Bug::NeedsIdentityFile => (Rescue, 34),
@@ -228,7 +228,7 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::MergesForks => (Rescue, 163),
         Bug::GuessesCluster => (Rescue, 40),
         Bug::ForgetsOtherLog => (Rescue, 437),
-        Bug::IgnoresMovedFiles => (Rescue, 9400016),
+        Bug::IgnoresMovedFiles => (Rescue, 17),
         Bug::TakesFailedHandshakeForLoss => (Rescue, 5290),
         Bug::RescueKeepsRevisions => (Rescue, 40),
         Bug::SkipsFence => (Rescue, 156921),

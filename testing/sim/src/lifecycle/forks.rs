@@ -32,7 +32,9 @@ pub(crate) fn rescue_with_other_timeline(seed: u64, trace: Trace) -> LifecycleSt
     site.given = vec![("copy".to_owned(), other)];
     let options = Options { from: vec!["copy".to_owned()], ..Options::default() };
     let refusal = site.rescue(0, &options).expect("it only reads").plan.refusal;
-    assert!(matches!(refusal, Some(Refusal::Fork(_))), "RESCUE-2: no choice, but {refusal:?}");
+    let offers_copy =
+        matches!(&refusal, Some(Refusal::Fork(names)) if names.iter().any(|name| name == "copy"));
+    assert!(offers_copy, "RESCUE-2: the copy is no choice: {refusal:?}");
     site.stats.tally.ms = site.now_ms;
     site.stats
 }
