@@ -8,6 +8,7 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use quorate_backup::{BackupError, Response, is_plausible_name};
+use quorate_convert::backup::is_root_folder;
 
 /// The first names that sort after a given one.
 pub(crate) struct Listing<'a> {
@@ -32,7 +33,9 @@ impl<'a> Listing<'a> {
     /// Names may arrive in any order.
     pub(crate) fn add(&mut self, name: String) {
         (self.on_progress)();
-        if name <= self.after || !is_plausible_name(&name) {
+        // Other folders must not crowd the timelines out of a page.
+        let is_foreign = !name.contains('/') && !is_root_folder(&name);
+        if name <= self.after || !is_plausible_name(&name) || is_foreign {
             return;
         }
         self.names.push(name);
@@ -55,7 +58,11 @@ impl<'a> Listing<'a> {
         if is_missing || (!folder.is_empty() && path.is_symlink() && !path.is_dir()) {
             return Ok(());
         }
-        Err(BackupError::Store(format!("cannot list {}: {error}", path.display())))
+        let text = format!("cannot list {}: {error}", path.display());
+        if error.kind() == ErrorKind::PermissionDenied {
+            return Err(BackupError::Refused(text));
+        }
+        Err(BackupError::Store(text))
     }
 
     pub(crate) fn finish(self) -> Response {
@@ -87,10 +94,19 @@ mod tests {
 
     #[test]
     fn a_page_has_the_first_plausible_names_in_whatever_order_they_arrive() {
-        let mut listing = Listing::new("b".into(), 2, &|| {});
+        let mut listing = Listing::new("log/b".into(), 2, &|| {});
         for name in ["f", "d", "a", "b", "c\n", &"c".repeat(129), "e", "g"] {
+            listing.add(format!("log/{name}"));
+        }
+        assert_eq!(listing.names.into_sorted_vec(), ["log/d", "log/e"]);
+    }
+
+    #[test]
+    fn the_root_has_only_the_folders_of_backups() {
+        let mut listing = Listing::new(String::new(), 2, &|| {});
+        for name in ["20270109", "20270110", "c000000000000123", "restored"] {
             listing.add(name.into());
         }
-        assert_eq!(listing.names.into_sorted_vec(), ["d", "e"]);
+        assert_eq!(listing.names.into_sorted_vec(), ["c000000000000123", "restored"]);
     }
 }

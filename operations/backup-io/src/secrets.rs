@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::error::Error as _;
+use std::io::{self, ErrorKind};
 use std::sync::OnceLock;
 
 use quorate_backup::BackupError;
@@ -12,6 +13,8 @@ const MIN_SECRET_BYTES: usize = 8;
 /// How the names of variables with secrets begin, and how they end.
 const PROVIDERS: [&str; 3] = ["AWS_", "AZURE_", "GOOGLE_"];
 const SECRETS: [&str; 4] = ["_KEY", "_KEY_BASE64", "_SECRET", "_TOKEN"];
+
+const ARCHIVED_HINT: &str = "; the object is archived, so restore it to a readable storage class";
 
 static DEFAULT_VARIABLES: OnceLock<BTreeMap<String, String>> = OnceLock::new();
 
@@ -40,6 +43,13 @@ pub(crate) fn store_error(error: object_store::Error) -> BackupError {
     };
     let text = without_secrets(&text);
     let hints = [
+        ("InvalidObjectState", ARCHIVED_HINT),
+        ("BlobArchived", ARCHIVED_HINT),
+        (
+            "object with invalid path",
+            "; rename that object. To restore without a listing, pass the name of the backup's \
+             folder with --timeline",
+        ),
         ("certificate", "; install CA certificates, or point SSL_CERT_FILE to a CA bundle"),
         (
             "x-amz-checksum",
@@ -51,7 +61,22 @@ pub(crate) fn store_error(error: object_store::Error) -> BackupError {
         ),
     ];
     let hint = hints.into_iter().find(|(cause, _)| text.contains(cause));
-    BackupError::Store(text + hint.map_or("", |(_, hint)| hint))
+    let text = text + hint.map_or("", |(_, hint)| hint);
+    if is_refusal(&error) { BackupError::Refused(text) } else { BackupError::Store(text) }
+}
+
+/// Whether the same request would fail again, until an operator changes something.
+fn is_refusal(error: &object_store::Error) -> bool {
+    let mut causes = std::iter::successors(error.source(), |&error| error.source());
+    let is_denied_locally = causes.any(|cause| {
+        cause.downcast_ref::<io::Error>().map(io::Error::kind) == Some(ErrorKind::PermissionDenied)
+    });
+    // The library has no public type with the status. A disabled KMS key causes 400, and an
+    // archived blob 409.
+    let text = error.to_string();
+    is_denied_locally
+        || matches!(error, object_store::Error::InvalidPath { .. })
+        || ["400", "403", "409"].iter().any(|code| text.contains(&format!("status code: {code} ")))
 }
 
 /// Removes credentials from a message of the library, which may include the store's response.

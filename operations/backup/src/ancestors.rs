@@ -43,7 +43,7 @@ impl Repository {
             first_revision: timeline.first_revision,
             last_revision: Revision::MAX_LOADED.get(),
         }];
-        let listed = timeline.ancestors.iter().take_while(|one| timelines.get(one.id).is_some());
+        let listed = timeline.ancestors.iter().take_while(|one| timelines.may_have(one.id));
         ancestors.extend(listed);
         Ok(ancestors)
     }

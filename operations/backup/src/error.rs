@@ -41,9 +41,13 @@ pub enum BackupError {
          as the server's user"
     )]
     NoFolder(TimelineId),
-    /// The object store is unreachable, or refuses a request. The text has no credentials.
+    /// The object store is unreachable, or has failed. The text has no credentials.
     #[error("{0}")]
     Store(String),
+    /// As [`Self::Store`], if a retry will not help: a permission is missing, or the object is
+    /// archived. Any request can cause either error.
+    #[error("{0}")]
+    Refused(String),
     /// The key is missing or wrong.
     #[error("{0}")]
     Key(&'static str),
@@ -56,10 +60,10 @@ pub enum BackupError {
          less busy, or raise its memory limit"
     )]
     NoMemory(String, u64),
-    /// The location has more timelines than this, or more folders than a scan reads.
+    /// The location has more timelines than this.
     #[error(
-        "the backup location has more than {0} timelines, or too many other folders: \
-         move those that you do not need out of it"
+        "the backup location has more than {0} timelines: move those that you do not need out of \
+         it. To restore one, pass the name of its folder with --timeline"
     )]
     TooManyFolders(usize),
     /// A later version of Quorate wrote this object.
@@ -85,6 +89,19 @@ pub enum BackupError {
          location"
     )]
     OtherCluster,
+    /// A cluster without a folder cannot read this other one, for the given reason (FOLDER-1).
+    #[error(
+        "this location may contain backups of another cluster, because its folder {0} cannot be \
+         read: {1}. Make that folder readable, or set --backup-to to a new location"
+    )]
+    UnknownOwner(TimelineId, String),
+    /// An open timeline cannot be read, for the given reason (FOLDER-2).
+    #[error(
+        "timeline {0} may have the latest writes, but cannot be read: {1}. Fix that and try again, \
+         or choose another timeline with `quorate restore --timeline=ID` (quoratectl: \
+         --backup-timeline; a server: --restore-from with --restore-timeline and --restore-at)"
+    )]
+    Unreadable(TimelineId, String),
     /// A follower does not see the leader's heartbeats.
     #[error(
         "this member does not see the leader's uploads there. All members must use the same bucket \
@@ -217,6 +234,11 @@ impl BackupError {
     /// A [`Self::Member`].
     pub fn member(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Self {
         Self::Member(error.into())
+    }
+
+    /// Whether the store has failed or refused a request, which says nothing about any object.
+    pub fn is_from_store(&self) -> bool {
+        matches!(self, Self::Store(_) | Self::Refused(_) | Self::File(..))
     }
 
     /// The named object is missing or invalid.

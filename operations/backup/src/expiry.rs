@@ -6,9 +6,14 @@
 //! either newer than the base and stays, or is not needed. That includes parts without a listed
 //! copy. They look abandoned, but the write that lists their copy may still be in flight.
 //!
+//! A lifecycle rule may archive old copies, so that their cluster times cannot be read. The first
+//! readable copy then dates them, by the times in their names.
+//!
 //! Only the writer whose copy has failed knows better, and passes its [`Leftovers`]. If it has not
 //! tried to list the copy, the parts are deleted first. Otherwise the copy is listed last, when
 //! there is space again: its parts could never expire while they keep the store full.
+
+use std::time::Duration;
 
 use quorate_planted::planted;
 use quorate_store::{ClusterTime, TimelineId};
@@ -27,6 +32,8 @@ pub struct Expiry {
     pub(crate) oldest: Option<ClusterTime>,
     /// This process has not written the newest copy, which may be damaged. So it is not the base.
     pub(crate) distrusts_newest: bool,
+    /// The regular time between two full copies.
+    pub(crate) copy_interval: Duration,
     pub(crate) leftovers: Leftovers,
 }
 
@@ -98,28 +105,76 @@ impl Expiry {
         parts: &[[u64; 3]],
     ) -> Result<Option<FullCopy>, BackupError> {
         let mut candidates: Vec<_> = copies.iter().filter(|copy| copy.is_complete(parts)).collect();
-        if self.distrusts_newest {
-            candidates.pop();
-        }
+        let distrusted = if self.distrusts_newest { candidates.pop() } else { None };
         let mut base = None;
+        // The copies after the base that the store refuses to read, with the last error.
+        let mut archived = Vec::new();
+        let mut refusal = None;
         for copy in candidates {
-            // BACKUP-6: the time in the name of the copy is from a wall clock, so it is not used.
-            let name = copy.part_name(0);
-            let response = execute_in(store, id, Request::Get(name.clone())).await;
-            let time =
-                response.and_then(|response| cluster_time_of(&name, response.content(&name)?));
-            // An unreadable copy cannot be the base.
-            let Some(time) = if_readable(time)? else { continue };
+            let time = match read_cluster_time(store, id, copy).await {
+                Ok(Some(time)) => time,
+                // A corrupt copy cannot be the base.
+                Ok(None) => continue,
+                Err(error @ BackupError::Refused(_)) => {
+                    archived.push(*copy);
+                    refusal = Some(error);
+                    continue;
+                }
+                Err(error) => return Err(error),
+            };
             if Some(time) > self.oldest {
                 if planted!(ExpiresBaseCopy) {
-                    base = Some(*copy);
+                    return Ok(Some(*copy));
                 }
-                break;
+                return Ok(self.find_archived_base(&archived, copy, time).or(base));
             }
             base = Some(*copy);
+            archived.clear();
+            refusal = None;
         }
-        Ok(base)
+        let Some(refusal) = refusal else { return Ok(base) };
+        // Even a copy that cannot be the base can date the others.
+        let Some(newest) = distrusted else { return Err(refusal) };
+        let time = read_cluster_time(store, id, newest).await?.ok_or(refusal)?;
+        Ok(self.find_archived_base(&archived, newest, time).or(base))
     }
+
+    /// The newest of the `archived` copies that is certainly before the retention period. The
+    /// `readable` copy follows them, and has this cluster time.
+    ///
+    /// The times in names are from wall clocks (BACKUP-6). So the distance between two copies
+    /// counts as one interval at most, and a margin of one interval absorbs a jump of a clock.
+    fn find_archived_base(
+        &self,
+        archived: &[FullCopy],
+        readable: &FullCopy,
+        time: ClusterTime,
+    ) -> Option<FullCopy> {
+        let interval_ms = u64::try_from(self.copy_interval.as_millis()).ok()?;
+        let mut time_ms = time.0.saturating_add(interval_ms);
+        let mut later = readable;
+        for copy in archived.iter().rev() {
+            let distance_ms = later.point.time.0.saturating_sub(copy.point.time.0);
+            time_ms = time_ms.checked_sub(distance_ms.min(interval_ms))?;
+            if Some(ClusterTime(time_ms)) <= self.oldest {
+                return Some(*copy);
+            }
+            later = copy;
+        }
+        None
+    }
+}
+
+/// Returns `None` if the copy is corrupt, or has another key. The time in its name is from a wall
+/// clock, so it is not used (BACKUP-6).
+async fn read_cluster_time(
+    store: &mut impl AsyncStore,
+    id: TimelineId,
+    copy: &FullCopy,
+) -> Result<Option<ClusterTime>, BackupError> {
+    let name = copy.part_name(0);
+    let response = execute_in(store, id, Request::Get(name.clone())).await;
+    if_readable(response.and_then(|response| cluster_time_of(&name, response.content(&name)?)))
 }
 
 /// Deletes the end markers before the base. `first_index` is the log index of the oldest copy.

@@ -120,10 +120,10 @@ impl ObjectStore for JobStore {
             job.begin_put(name, &request)?;
         }
         let response = store.execute_with_progress(request, &|| job.advance());
-        job.lock().has_failed |= matches!(
-            response,
-            Err(BackupError::Store(_) | BackupError::File(..) | BackupError::NoFolder(_))
-        );
+        if let Err(error) = &response {
+            job.lock().has_failed |=
+                error.is_from_store() || matches!(error, BackupError::NoFolder(_));
+        }
         job.advance();
         response
     }

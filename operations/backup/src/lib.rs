@@ -52,6 +52,7 @@ mod resume;
 mod scan;
 mod schedule;
 mod search;
+mod selection;
 mod session;
 mod sizes;
 mod status;

@@ -5,8 +5,8 @@
 //!
 //! BACKUP-16: no writer exceeds the [`SizeLimit`] of an object. A reader refuses a larger object as
 //!     corrupt, before it reads or decompresses it.
-//! BACKUP-17: an invalid object in another timeline stops neither a member nor its backup, and the
-//!     leader reports it.
+//! BACKUP-17: nothing outside a timeline's folder stops its backup, or a restore that names it. The
+//!     leader reports an invalid object, and an unreadable folder that no timeline replaces.
 
 use crate::error::BackupError;
 use crate::object::{ENDS, FULL, LOG, PARTS, RECORD, Request, Response};

@@ -10,7 +10,7 @@
 use bytes::Bytes;
 use quorate_store::{Timeline, TimelineId};
 
-use crate::catalog::{FullCopy, LogChunk};
+use crate::catalog::{Catalog, FullCopy, LogChunk};
 use crate::end_marker::EndMarkers;
 use crate::error::BackupError;
 use crate::host::MemberView;
@@ -22,7 +22,10 @@ use crate::object::{
 use crate::prefix::{InFolder, add_prefix, prefix_of, strip_prefix, timeline_of};
 use crate::record::RecordObject;
 use crate::repository::{Repository, run_blocking};
-use crate::timelines::{Folder, Timelines};
+use crate::timelines::{Folder, ReadFailure, Timelines};
+
+/// The most folders that a leader reads beside its own, because its uploads wait meanwhile.
+const MAX_ROUTINE_FOLDERS: usize = 32;
 
 /// One pass over a location.
 #[derive(Default)]
@@ -32,42 +35,68 @@ pub(crate) struct Scan {
     /// In a member's routine scan: the index up to which it has its own log. No log is then listed
     /// further back than needed to find its end.
     applied_index: Option<u64>,
+    /// The most folders that are read beside the own one; `None` for all.
+    max_other_folders: Option<usize>,
+    /// The timelines that the own one replaces. Their folders are the first to be omitted.
+    replaced: Vec<TimelineId>,
     /// Describes the first invalid object.
     invalid_object: Option<String>,
 }
 
 impl Scan {
-    /// The scan of a running member.
+    /// The scan of a running leader.
     pub(crate) fn routine(member: &MemberView) -> Self {
+        let timeline = member.ancestry.timeline.as_ref();
+        let replaced = timeline.iter().flat_map(|timeline| &timeline.replaced);
         Self {
-            own_id: member.ancestry.timeline.as_ref().map(|timeline| timeline.id),
+            own_id: timeline.map(|timeline| timeline.id),
             applied_index: Some(member.applied.index),
+            max_other_folders: Some(MAX_ROUTINE_FOLDERS),
+            replaced: replaced.map(|replaced| replaced.id).collect(),
             invalid_object: None,
         }
     }
 
+    /// A follower needs only the folder of its cluster.
+    pub(crate) fn of_follower(member: &MemberView) -> Self {
+        Self { max_other_folders: Some(0), ..Self::routine(member) }
+    }
+
     /// # Errors
-    /// [`BackupError::Store`], [`BackupError::Older`], [`BackupError::Newer`],
-    /// [`BackupError::TooManyFolders`].
+    /// As [`Repository::timelines`].
     pub(crate) async fn run(
         mut self,
         store: &mut impl AsyncStore,
     ) -> Result<Timelines, BackupError> {
+        let ids = match self.list_folders(store).await {
+            Ok(ids) => ids,
+            Err(error) => return self.read_own_folder(store, error).await,
+        };
         let mut folders = Vec::new();
-        for id in self.list_folders(store).await?.into_iter().rev() {
-            let is_beside_own = self.own_id.is_some_and(|own_id| own_id != id);
-            match self.read_folder(store, id).await {
+        for id in ids.into_iter().rev() {
+            let is_own = self.own_id == Some(id);
+            let is_beside_own = self.own_id.is_some() && !is_own;
+            let mut folder = Folder { timeline: Timeline::new(id), ..Folder::default() };
+            match self.read_folder(store, &mut folder).await {
+                Ok(true) => folders.push(folder),
+                Ok(false) => {}
                 // Anybody can write such an object, even without the key (BACKUP-17).
                 Err(BackupError::Older(name) | BackupError::Newer(name)) if is_beside_own => {
                     let reason = "it has a format that this version of Quorate does not read";
                     self.invalid_object.get_or_insert(format!("{name}: {reason}"));
                 }
-                folder => folders.extend(folder?),
+                Err(error) if !is_own && concerns_one_folder(&error) => {
+                    folder.tail = Catalog::default();
+                    folder.read_failure = Some(ReadFailure::of(&error));
+                    folders.push(folder);
+                }
+                Err(error) => return Err(error),
             }
         }
-        Ok(Timelines::new(folders, self.invalid_object))
+        Ok(Timelines::new(folders, self.invalid_object, None))
     }
 
+    /// The timelines to read.
     async fn list_folders(
         &mut self,
         store: &mut impl AsyncStore,
@@ -77,32 +106,56 @@ impl Scan {
             Err(BackupError::NoDirectory(_)) if self.applied_index.is_some() => Vec::new(),
             response => response?.names(),
         };
-        let ids: Vec<_> = names.iter().filter_map(|name| timeline_of(name)).collect();
-        self.own_id.take_if(|id| !ids.contains(id));
-        if ids.len() <= MAX_TIMELINES && names.len() < PAGE_NAMES {
-            return Ok(ids);
+        let mut ids: Vec<_> = names.iter().filter_map(|name| timeline_of(name)).collect();
+        if ids.len() > MAX_TIMELINES || names.len() >= PAGE_NAMES {
+            return Err(BackupError::TooManyFolders(MAX_TIMELINES));
         }
-        let own_id = self.own_id.ok_or(BackupError::TooManyFolders(MAX_TIMELINES))?;
-        // A cluster that has begun its timeline needs no other one to continue it (BACKUP-17).
-        self.report(&BackupError::TooManyFolders(MAX_TIMELINES));
-        Ok(vec![own_id])
+        self.own_id.take_if(|id| !ids.contains(id));
+        if let Some(own_id) = self.own_id
+            && let Some(max_other_folders) = self.max_other_folders
+        {
+            ids.sort_by_key(|id| (*id != own_id, self.replaced.contains(id)));
+            ids.truncate(1 + max_other_folders);
+        }
+        Ok(ids)
     }
 
-    /// Returns `None` for the folder of an earlier build. Only a converting store shows that
+    /// A timeline that has begun needs no other one, so it needs no listing of the location, which
+    /// a single strange name can fail (BACKUP-17).
+    async fn read_own_folder(
+        mut self,
+        store: &mut impl AsyncStore,
+        listing_error: BackupError,
+    ) -> Result<Timelines, BackupError> {
+        let is_too_long = matches!(listing_error, BackupError::TooManyFolders(_));
+        let Some(id) = self.own_id else { return Err(listing_error) };
+        if !is_too_long && !listing_error.is_from_store() {
+            return Err(listing_error);
+        }
+        let mut folder = Folder { timeline: Timeline::new(id), ..Folder::default() };
+        self.read_folder(store, &mut folder).await?;
+        if folder.is_empty() {
+            return Err(listing_error);
+        }
+        let failure = ReadFailure::of(&listing_error);
+        Ok(Timelines::new(vec![folder], self.invalid_object, Some(failure)))
+    }
+
+    /// Returns false for the folder of an earlier build. Only a converting store shows that
     /// (BACKUP-15).
     async fn read_folder(
         &mut self,
         store: &mut impl AsyncStore,
-        id: TimelineId,
-    ) -> Result<Option<Folder>, BackupError> {
-        let mut folder = Folder { timeline: Timeline::new(id), ..Folder::default() };
-        let copy_index = match self.read_record(store, &mut folder).await {
-            Ok(()) => self.find_newest_copy(store, &mut folder).await,
+        folder: &mut Folder,
+    ) -> Result<bool, BackupError> {
+        let id = folder.id();
+        let copy_index = match self.read_record(store, folder).await {
+            Ok(()) => self.find_newest_copy(store, folder).await,
             Err(error) => Err(error),
         };
         let may_be_older = self.own_id != Some(id) && folder.record.is_none();
         if may_be_older && matches!(copy_index, Err(BackupError::Older(_))) {
-            return Ok(None);
+            return Ok(false);
         }
         let copy_index = copy_index?;
         // Only a new leader needs the markers of a running cluster, and it reads them itself.
@@ -111,15 +164,15 @@ impl Scan {
                 EndMarkers::read(&mut InFolder(store, id), folder.last_upload, copy_index).await?;
             folder.add_end_markers(markers);
         }
-        let chunks = self.list_log(store, &mut folder, copy_index).await?;
-        self.find_last_upload(store, &mut folder, &chunks).await?;
+        let chunks = self.list_log(store, folder, copy_index).await?;
+        self.find_last_upload(store, folder, &chunks).await?;
         // A lagging copy of the location may have nothing else of a timeline. That only matters to
         // a restore or a rescue.
         if self.applied_index.is_none() && folder.record.is_none() && folder.last_index() == 0 {
             let parts = self.execute(store, id, Request::list_page(PARTS, 0)).await?;
             folder.has_only_parts = !parts.numbers::<3>(PARTS).is_empty();
         }
-        Ok(Some(folder))
+        Ok(true)
     }
 
     /// A record that cannot be read fails no scan: it may be another cluster's.
@@ -274,7 +327,7 @@ impl Scan {
 }
 
 impl Repository {
-    /// Lists the timelines of this location.
+    /// Lists the timelines of this location, including those that cannot be read.
     ///
     /// # Errors
     /// [`BackupError::Store`], [`BackupError::Older`], [`BackupError::Newer`],
@@ -283,12 +336,17 @@ impl Repository {
         self.timelines_for(None)
     }
 
-    /// As [`Self::timelines`]. If the timeline `own_id` has a folder, no object in another one
-    /// causes an error (BACKUP-17).
+    /// As [`Self::timelines`]. If the timeline `own_id` has a folder, that must be readable, and
+    /// nothing outside it causes an error (BACKUP-17).
     ///
     /// # Errors
     /// As [`Self::timelines`].
     pub fn timelines_for(&self, own_id: Option<TimelineId>) -> Result<Timelines, BackupError> {
         run_blocking(Scan { own_id, ..Scan::default() }.run(&mut self.clone()))
     }
+}
+
+/// Whether the other folders may be readable despite this error.
+fn concerns_one_folder(error: &BackupError) -> bool {
+    error.is_from_store() || matches!(error, BackupError::NoFolder(_) | BackupError::NoMemory(..))
 }

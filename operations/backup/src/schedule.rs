@@ -155,7 +155,7 @@ impl Schedule {
         let leftovers = self.leftovers.clone();
         self.leftovers.parts.clear();
         let distrusts_newest = self.newest.as_ref().is_none_or(|known| known.is_inherited);
-        Expiry { oldest, distrusts_newest, leftovers }
+        Expiry { oldest, distrusts_newest, copy_interval: self.config.copy_interval, leftovers }
     }
 
     /// Forgets the current folder, because a copy of the cluster has written to it. No full copy of

@@ -12,7 +12,7 @@ use crate::record::Record;
 use crate::repository::Repository;
 use crate::restore::{Restored, restore};
 use crate::target::RecoveryTarget;
-use crate::timelines::Timelines;
+use crate::timelines::{Folder, Timelines};
 
 impl Repository {
     /// The end of the latest timeline of a whole location; `None` if it has no client's write.
@@ -22,7 +22,7 @@ impl Repository {
     /// [`BackupError::NoCopy`], and those of [`crate::Timelines::latest`] and of the store.
     pub fn survey(&self) -> Result<Option<Backup>, BackupError> {
         let timelines = self.timelines()?;
-        if !timelines.has_writes() {
+        if !timelines.iter().any(Folder::has_data) {
             return Ok(None);
         }
         let latest = timelines.latest(RecoveryTarget::Latest)?.ok_or(BackupError::NoCopy)?;

@@ -107,7 +107,7 @@ impl TakeoverCheck {
         &mut self,
         store: &mut WhileFollowing<'_, impl Host>,
     ) -> Result<bool, BackupError> {
-        let timelines = Scan::routine(&store.0.member).run(store).await?;
+        let timelines = Scan::of_follower(&store.0.member).run(store).await?;
         if planted!(FollowerIgnoresKey) {
             return Ok(true);
         }
@@ -186,7 +186,7 @@ impl TakeoverCheck {
 
     /// A single failure of the store is not reported: the leader would simply retry, too.
     fn fail(&mut self, error: &BackupError) {
-        let is_from_store = matches!(error, BackupError::Store(_) | BackupError::File(..));
+        let is_from_store = error.is_from_store();
         let has_failed_before = std::mem::replace(&mut self.has_store_failed, is_from_store);
         if is_from_store && !has_failed_before {
             return;

@@ -32,6 +32,7 @@ mod older;
 mod proof;
 mod sizes;
 mod timelines;
+mod unreadable;
 
 /// The timeline that a [`Source`] writes by itself.
 const FIRST: TimelineId = TimelineId(0xc000_0000_0000_0001);

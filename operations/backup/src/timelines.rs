@@ -11,7 +11,8 @@
 //! FOLDER-2: without a choice, a restore takes only a timeline that replaces all others, none of
 //!     which has had a client's write since. It fails if that timeline cannot be restored. A
 //!     folder whose objects are damaged or incomplete counts as a timeline that nothing replaces,
-//!     unless another one names it.
+//!     unless another one names it. So does one that the store refuses to read. After any other
+//!     failure to read a folder, that is open even if it is named, because a retry may show writes.
 //! FOLDER-3: a cluster keeps its folder, whichever objects are deleted.
 
 use std::collections::BTreeSet;
@@ -27,7 +28,6 @@ use crate::error::BackupError;
 use crate::object::PARTS;
 use crate::point::Point;
 use crate::record::Record;
-use crate::repository::Repository;
 use crate::restore::check_end;
 use crate::target::RecoveryTarget;
 
@@ -53,6 +53,16 @@ pub struct Folder {
     pub(crate) verified: Point,
     /// Why the key cannot read its objects.
     pub(crate) key_error: Option<&'static str>,
+    /// Why the scan could not finish this folder. `tail` is empty then.
+    pub(crate) read_failure: Option<ReadFailure>,
+}
+
+/// An error that has kept a scan from a part of the location.
+#[derive(Clone, Debug)]
+pub(crate) struct ReadFailure {
+    reason: String,
+    /// Whether the next scan may succeed without an operator.
+    is_transient: bool,
 }
 
 /// All folders of a location, by their first revisions.
@@ -60,7 +70,16 @@ pub struct Folder {
 pub struct Timelines {
     folders: Vec<Folder>,
     /// Describes the first invalid object that the scan has skipped.
-    pub(crate) invalid_object: Option<String>,
+    invalid_object: Option<String>,
+    /// Why the scan has read only the folder of one timeline.
+    listing_failure: Option<ReadFailure>,
+}
+
+impl ReadFailure {
+    pub(crate) fn of(error: &BackupError) -> Self {
+        let is_lasting = matches!(error, BackupError::Refused(_) | BackupError::TooManyFolders(_));
+        Self { reason: error.to_string(), is_transient: !is_lasting }
+    }
 }
 
 impl Folder {
@@ -109,6 +128,9 @@ impl Folder {
     /// Why it is unknown where its timeline begins and ends. `None` if its record is intact, or if
     /// only the key is another one, or if it has other objects in place of a deleted record.
     pub fn damage(&self) -> Option<String> {
+        if let Some(reason) = self.read_error() {
+            return Some(format!("its folder cannot be read: {reason}"));
+        }
         if self.key_error.is_some() && self.verified.index == 0 && self.last_index() > 0 {
             return None;
         }
@@ -116,6 +138,15 @@ impl Folder {
             return Some(format!("{} has only objects in {PARTS}/", self.id()));
         }
         self.record_damage.clone()
+    }
+
+    /// The error of the store, if the scan could not read this folder.
+    pub fn read_error(&self) -> Option<&str> {
+        self.read_failure.as_ref().map(|failure| failure.reason.as_str())
+    }
+
+    fn has_transient_failure(&self) -> bool {
+        self.read_failure.as_ref().is_some_and(|failure| failure.is_transient)
     }
 
     /// The id of its cluster, if that is known.
@@ -157,13 +188,13 @@ impl Folder {
         if planted!(IgnoresWritesOfReplacedTimeline) {
             return true;
         }
-        self.client_writes() <= client_writes
+        self.client_writes() <= client_writes && !self.has_transient_failure()
     }
 
     /// Whether it may have a client's write. Objects that show no count may have any.
     pub fn has_data(&self) -> bool {
         let has_objects = self.last_index() > 0 || self.record_damage.is_some();
-        let is_unknown = self.last_upload.is_none() && has_objects;
+        let is_unknown = self.last_upload.is_none() && has_objects || self.read_failure.is_some();
         self.client_writes() > 0 || self.verified.revision > Revision::FIRST.get() || is_unknown
     }
 
@@ -194,9 +225,13 @@ impl Folder {
 }
 
 impl Timelines {
-    pub(crate) fn new(mut folders: Vec<Folder>, invalid_object: Option<String>) -> Self {
+    pub(crate) fn new(
+        mut folders: Vec<Folder>,
+        invalid_object: Option<String>,
+        listing_failure: Option<ReadFailure>,
+    ) -> Self {
         folders.sort_by_key(|folder| (folder.timeline.first_revision, folder.id()));
-        Self { folders, invalid_object }
+        Self { folders, invalid_object, listing_failure }
     }
 
     /// All of them, also those without data.
@@ -229,7 +264,7 @@ impl Timelines {
 
     /// Whether a timeline that cannot be restored has nothing that the restore needs.
     fn can_skip(&self, folder: &Folder, at: RecoveryTarget) -> bool {
-        if folder.end().is_some() {
+        if folder.end().is_some() || folder.read_failure.is_some() {
             return false;
         }
         if planted!(SkipsUnusableTimeline) {
@@ -260,6 +295,9 @@ impl Timelines {
         if timeline.relation(&parent.timeline) != Relation::Branch || folder.has_own_writes() {
             return false;
         }
+        if folder.read_failure.is_some() {
+            return false;
+        }
         // If the parent has later writes, this side may be the original, and those a clone's.
         let has_same_writes = parent.client_writes() == timeline.inherited_writes;
         is_closed(parent, folders) || has_same_writes && parent.end().is_some()
@@ -269,9 +307,13 @@ impl Timelines {
     /// data nor a full copy.
     ///
     /// # Errors
-    /// [`BackupError::NoLatestTimeline`], [`BackupError::Unrestorable`], [`BackupError::Key`].
+    /// [`BackupError::NoLatestTimeline`], [`BackupError::Unrestorable`], [`BackupError::Key`],
+    /// [`BackupError::Unreadable`].
     pub fn latest(&self, at: RecoveryTarget) -> Result<Option<&Folder>, BackupError> {
         let open = self.open_at(at);
+        if let Some((id, reason)) = first_unreadable(open.iter().copied()) {
+            return Err(BackupError::Unreadable(id, reason));
+        }
         match open[..] {
             [] => Ok(self.iter().filter(|folder| folder.end().is_some()).last()),
             [only] if only.end().is_some() => Ok(Some(only)),
@@ -294,26 +336,77 @@ impl Timelines {
 
     /// An open one whose objects show none of its revisions, which may exceed
     /// [`Self::highest_revision`].
-    pub fn with_unknown_revisions(&self) -> Option<&Folder> {
+    pub(crate) fn with_unknown_revisions(&self) -> Option<&Folder> {
         self.open().into_iter().find(|folder| folder.record.is_none() && folder.verified.index == 0)
     }
 
+    /// Whether no open timeline can have exceeded [`Self::highest_revision`] in an upload.
+    pub fn shows_all_revisions(&self) -> bool {
+        self.with_unknown_revisions().is_none() && !self.has_unread_timeline()
+    }
+
+    /// Whether the store has kept the scan from a timeline that may be open. Any revision may have
+    /// been used there.
+    pub fn has_unread_timeline(&self) -> bool {
+        self.listing_failure.is_some() || first_unreadable(self.open()).is_some()
+    }
+
+    /// Whether the location may have the folder of this timeline.
+    pub(crate) fn may_have(&self, id: TimelineId) -> bool {
+        self.listing_failure.is_some() || self.get(id).is_some()
+    }
+
+    /// The error of a request that may succeed in a second scan.
+    pub fn transient_failure(&self) -> Option<&str> {
+        let mut failures =
+            self.iter().flat_map(|one| &one.read_failure).chain(&self.listing_failure);
+        Some(&failures.find(|failure| failure.is_transient)?.reason)
+    }
+
+    /// Describes what a leader reports of the things that the scan has skipped (BACKUP-17).
+    pub(crate) fn describe_invalid(&self) -> Option<String> {
+        if let Some(failure) = self.listing_failure.as_ref().filter(|one| !one.is_transient) {
+            return Some(failure.reason.clone());
+        }
+        let refused = self.open().into_iter().filter(|folder| !folder.has_transient_failure());
+        let Some((id, reason)) = first_unreadable(refused) else {
+            return self.invalid_object.clone();
+        };
+        Some(format!("a restore needs --timeline, because folder {id} cannot be read: {reason}"))
+    }
+
     /// Whether any of them may have clients' writes.
-    pub fn has_writes(&self) -> bool {
-        self.iter().any(Folder::has_data)
+    ///
+    /// # Errors
+    /// [`BackupError::UnknownOwner`] if only unreadable ones may.
+    pub fn has_writes(&self) -> Result<bool, BackupError> {
+        if self.iter().any(|folder| folder.read_failure.is_none() && folder.has_data()) {
+            return Ok(true);
+        }
+        self.check_readable().map(|()| false)
     }
 
     /// What a new timeline needs that replaces all of them. Ignores an announcement of `id` itself.
     pub fn predecessors(&self, id: Option<TimelineId>) -> Predecessors {
         let mut predecessors = Predecessors::default();
         for folder in self.iter().filter(|folder| Some(folder.id()) != id) {
-            let replaced = Replaced { id: folder.id(), client_writes: folder.client_writes() };
+            let replaced = Replaced { id: folder.id(), client_writes: self.known_writes(folder) };
             predecessors.replaced.push(replaced);
             predecessors.highest_revision =
                 predecessors.highest_revision.max(folder.highest_revision());
         }
         predecessors.replaced.sort_unstable();
         predecessors
+    }
+
+    /// The clients' writes of a folder. If it is unreadable, its successors may have the number.
+    fn known_writes(&self, folder: &Folder) -> u64 {
+        if folder.read_failure.is_none() {
+            return folder.client_writes();
+        }
+        let named = self.iter().flat_map(|successor| &successor.timeline.replaced);
+        let named = named.filter(|replaced| replaced.id == folder.id());
+        named.map(|replaced| replaced.client_writes).fold(folder.client_writes(), u64::max)
     }
 
     /// The folders that are related to one of these timelines, directly or through other folders.
@@ -334,14 +427,15 @@ impl Timelines {
 
     /// Whether a cluster with one of these timelines would be refused here (FOLDER-1).
     pub fn is_foreign_to(&self, timelines: Vec<&Timeline>) -> bool {
-        self.has_writes() && self.related(timelines).is_empty()
+        self.iter().any(Folder::has_data) && self.related(timelines).is_empty()
     }
 
     /// Checks that a cluster may use this location. `is_allowed`: it has written here before, or
     /// the operator has created it beside the other data.
     ///
     /// # Errors
-    /// [`BackupError::OtherCluster`] (FOLDER-1), [`BackupError::Key`].
+    /// [`BackupError::OtherCluster`] (FOLDER-1), [`BackupError::UnknownOwner`],
+    /// [`BackupError::Key`].
     pub(crate) fn check_access(
         &self,
         timeline: &Timeline,
@@ -361,6 +455,7 @@ impl Timelines {
             return Ok(());
         }
         self.check_key()?;
+        self.check_readable()?;
         Err(BackupError::OtherCluster)
     }
 
@@ -372,6 +467,7 @@ impl Timelines {
         rivals.retain(|other| {
             other.record.is_some() || other.verified.index > 0 || other.key_error.is_some()
         });
+        rivals.retain(|other| other.read_failure.is_none());
         let other = rivals.last()?;
         let relation = match timeline.relation(&other.timeline) {
             Relation::ReplacedBy => {
@@ -401,67 +497,24 @@ impl Timelines {
         Some(text)
     }
 
+    fn check_readable(&self) -> Result<(), BackupError> {
+        let unreadable = first_unreadable(self.iter());
+        unreadable.map_or(Ok(()), |(id, reason)| Err(BackupError::UnknownOwner(id, reason)))
+    }
+
     fn check_key(&self) -> Result<(), BackupError> {
         let reason = self.iter().find_map(|folder| folder.key_error);
         reason.map_or(Ok(()), |reason| Err(BackupError::Key(reason)))
     }
 }
 
-fn is_closed(folder: &Folder, successors: &[&Folder]) -> bool {
-    successors.iter().any(|successor| folder.is_closed_by(&successor.timeline))
+/// Its id, and the error of the store.
+fn first_unreadable<'a>(
+    folders: impl IntoIterator<Item = &'a Folder>,
+) -> Option<(TimelineId, String)> {
+    folders.into_iter().find_map(|folder| Some((folder.id(), folder.read_error()?.to_owned())))
 }
 
-/// These methods are for the repository of a whole location.
-impl Repository {
-    /// Chooses a timeline that has a full copy, to restore `at`. The default is the latest one,
-    /// except for a point before it began: then it is the ancestor that has this point.
-    ///
-    /// # Errors
-    /// [`BackupError::NoCopy`], [`BackupError::NoTimeline`], [`BackupError::NoTimelineAt`], and
-    /// those of [`Timelines::latest`] and of the store.
-    pub fn select(
-        &self,
-        timelines: &Timelines,
-        choice: Option<TimelineId>,
-        at: RecoveryTarget,
-    ) -> Result<(TimelineId, Catalog), BackupError> {
-        let chosen = match choice {
-            Some(id) => timelines.get(id).ok_or(BackupError::NoTimeline(id))?,
-            None => timelines.latest(at)?.ok_or(BackupError::NoCopy)?,
-        };
-        let mut catalog = self.timeline(chosen.id()).catalog()?;
-        if catalog.record_damage.is_some() && chosen.record_damage.is_some() {
-            // Only the scan names the object with its folder.
-            catalog.record_damage.clone_from(&chosen.record_damage);
-        }
-        let start = catalog.copies.first().ok_or(BackupError::NoCopy)?.point;
-        let Timeline { first_revision, ancestors, replaced, .. } = &chosen.timeline;
-        // A converted cluster continues the revisions of the older backup that it replaces.
-        let is_continuation = *first_revision == 0;
-        let is_earlier = match at {
-            RecoveryTarget::Latest => false,
-            RecoveryTarget::Revision(revision) if is_continuation => revision < start.revision,
-            RecoveryTarget::Revision(revision) => revision < *first_revision,
-            RecoveryTarget::Time(time) => time < start.time,
-        };
-        // The history in its first copy may reach further back.
-        if choice.is_some() || !is_earlier || replaced.is_empty() {
-            return Ok((chosen.id(), catalog));
-        }
-        // Of all timelines that it replaces, one may be a trial that the operator has given up.
-        let mut candidates: Vec<_> = ancestors.iter().map(|ancestor| ancestor.id).collect();
-        if let [only] = replaced[..] {
-            candidates = vec![only.id];
-        }
-        for id in candidates {
-            let catalog = self.timeline(id).catalog()?;
-            if catalog.covers(at) {
-                return Ok((id, catalog));
-            }
-        }
-        if is_continuation {
-            return Ok((chosen.id(), catalog));
-        }
-        Err(BackupError::NoTimelineAt(at))
-    }
+fn is_closed(folder: &Folder, successors: &[&Folder]) -> bool {
+    successors.iter().any(|successor| folder.is_closed_by(&successor.timeline))
 }

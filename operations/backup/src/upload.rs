@@ -278,7 +278,7 @@ impl Uploader {
     ) -> Result<bool, BackupError> {
         let timelines = Scan::routine(&session.member).run(session).await?;
         self.other_timeline = None;
-        self.invalid_object.clone_from(&timelines.invalid_object);
+        self.invalid_object = timelines.describe_invalid();
         let is_allowed = self.has_uploaded || self.config.may_share_location;
         timelines.check_access(&self.timeline, is_allowed)?;
         self.other_timeline = timelines.describe_rival(&self.timeline);

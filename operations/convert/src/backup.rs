@@ -21,6 +21,7 @@ use quorate_backup::{
 };
 use quorate_store::{Replaced, TimelineId};
 
+pub use self::folder::is_root_folder;
 use self::folder::{OldFolder, RECORD};
 
 /// The old builds had no limit. They wrote parts and chunks of about 4 MiB, unless a frame with all
@@ -47,25 +48,35 @@ pub struct ConvertingStore {
     older: Repository,
     /// The timelines that were looked up; `None` for those of today's format.
     folders: RefCell<BTreeMap<TimelineId, Option<OldFolder>>>,
+    /// The errors of the last listing's lookups. Each fails the next request to its timeline.
+    failures: RefCell<BTreeMap<TimelineId, BackupError>>,
 }
 
 impl ConvertingStore {
     /// Both arguments are the same whole location.
     pub fn new(current: Repository, older: Repository) -> Self {
-        Self { current, older, folders: RefCell::default() }
+        Self { current, older, folders: RefCell::default(), failures: RefCell::default() }
     }
 
     /// The folders at the root, and one for each older backup that has no folder there.
     fn list_timelines(&self) -> StoreResult {
         let mut names = folder::list(&self.current, Request::ListFolders(String::new()))?;
-        let numbered = OldFolder::find_numbered(&self.older, &names)?;
+        self.failures.borrow_mut().clear();
         // A record is only complete if all older backups are known (CONVERT-8).
-        for name in names.iter().filter(|name| timeline_of(name).is_some()).take(MAX_TIMELINES) {
-            self.old_folder_of(name)?;
+        let mut lookups = BTreeMap::new();
+        for id in names.iter().filter_map(|name| timeline_of(name)).take(MAX_TIMELINES) {
+            lookups.insert(id, self.old_folder_of(&id.to_string()));
         }
-        for folder in numbered {
-            names.push(folder.id.to_string());
-            self.folders.borrow_mut().insert(folder.id, Some(folder));
+        for (id, lookup) in OldFolder::find_numbered(&self.older, &names) {
+            names.push(id.to_string());
+            lookups.insert(id, lookup.map(Some));
+        }
+        // A folder that cannot be read must not hide the others (BACKUP-17).
+        for (id, lookup) in lookups {
+            match lookup {
+                Ok(folder) => drop(self.folders.borrow_mut().insert(id, folder)),
+                Err(error) => drop(self.failures.borrow_mut().insert(id, error)),
+            }
         }
         Ok(Response::Names(names))
     }
@@ -73,6 +84,9 @@ impl ConvertingStore {
     /// The older backup that an object or a folder belongs to.
     fn old_folder_of(&self, name: &str) -> Result<Option<OldFolder>, BackupError> {
         let Some(id) = timeline_in(name) else { return Ok(None) };
+        if let Some(error) = self.failures.borrow_mut().remove(&id) {
+            return Err(error);
+        }
         if let Some(folder) = self.folders.borrow().get(&id) {
             return Ok(folder.clone());
         }
@@ -89,7 +103,8 @@ impl ConvertingStore {
         let folders: Vec<_> = self.folders.borrow().values().flatten().cloned().collect();
         for folder in folders {
             let is_named = record.timeline.replaced.iter().any(|other| other.id == folder.id);
-            if is_named || folder.cluster_id()? != Some(record.cluster_id) {
+            // A backup that cannot be read stays open, so the operator must choose.
+            if is_named || folder.cluster_id() != Some(record.cluster_id) {
                 continue;
             }
             // A conversion keeps the log's indexes. A cluster that has gone back to the old build
@@ -97,7 +112,7 @@ impl ConvertingStore {
             // leaves the choice to the operator.
             let copies = self.current.timeline(id).copies()?;
             let Some(FullCopy { point: start, .. }) = copies.first() else { continue };
-            let end = folder.end()?;
+            let Ok(end) = folder.end() else { continue };
             if end.index <= start.index && end.time <= start.time {
                 let replaced = Replaced { id: folder.id, client_writes: end.index };
                 record.timeline.replaced.push(replaced);

@@ -19,7 +19,8 @@ use crate::losses::{Items, Losses};
 use crate::rebuild::Rebuilt;
 use crate::relatives::Relatives;
 use crate::revisions::{
-    ClockIsBehind, ReusedRevisions, first_revision, is_below_clock, overflow_warning,
+    ClockIsBehind, ReusedRevisions, allow_for_unread, first_revision, is_below_clock,
+    overflow_warning,
 };
 use crate::server::Activity;
 use crate::source::Summary;
@@ -524,10 +525,11 @@ impl Planner<'_> {
         }
         let Options { mode, bump_revision, .. } = *self.options;
         let now = self.settings.now;
+        let location = self.survey.location.as_ref().map(|(_, timelines)| timelines);
+        let highest = allow_for_unread(highest, location, now);
         let first = first_revision(revision, highest, bump_revision, now)
             .map_err(Refusal::ReusedRevisions)?;
-        let location = self.survey.location.as_ref().map(|(_, timelines)| timelines);
-        let is_recorded = location.is_some_and(|all| all.with_unknown_revisions().is_none());
+        let is_recorded = location.is_some_and(|all| all.shows_all_revisions());
         // The older commands have no --bump-revision.
         let can_choose = mode == Mode::Rescue && bump_revision.is_none();
         if can_choose && !is_recorded && !is_below_clock(highest, now) {

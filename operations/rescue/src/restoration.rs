@@ -21,7 +21,9 @@ use quorate_store::{Ancestry, Key, MemberInfo, Predecessors, Timeline, TimelineI
 
 use crate::directory::{FirstState, WriteError, renew_leases};
 use crate::locks::{self, Locks};
-use crate::revisions::{ClockIsBehind, first_revision, is_below_clock, overflow_warning};
+use crate::revisions::{
+    ClockIsBehind, allow_for_unread, first_revision, is_below_clock, overflow_warning,
+};
 
 /// What the operator has asked for.
 #[derive(Clone, Copy, Debug, Default)]
@@ -186,11 +188,13 @@ impl Restoration {
     ) -> Result<u64, WriteError> {
         let RestoreSettings { options, now, .. } = self.settings;
         let chosen_bump = (options.bump_revision > 0).then_some(options.bump_revision);
+        let location = if let Past::Location(Ok(all)) = &self.past { Some(all) } else { None };
+        let highest = allow_for_unread(highest, location, now);
         let first = first_revision(revision, highest, chosen_bump, now)
             .map_err(|error| format!("{error}{}", self.describe_unused(id)))?;
         let shows_earlier_restores = match &self.past {
             Past::Agreed(_) => return Ok(first),
-            Past::Location(Ok(timelines)) => timelines.with_unknown_revisions().is_none(),
+            Past::Location(Ok(timelines)) => timelines.shows_all_revisions(),
             Past::Location(Err(_)) | Past::Unknown => false,
         };
         if chosen_bump.is_some() {
@@ -230,6 +234,15 @@ impl Restoration {
             }
             Past::Unknown | Past::Location(Err(_)) => &Timelines::default(),
         };
+        if let Some(error) = timelines.transient_failure()
+            && self.members.len() > 1
+        {
+            return Err(format!(
+                "cannot read all of the new cluster's backup location, on which its members must \
+                 agree: {error}. Try again"
+            )
+            .into());
+        }
         // Machines that restore separately get the same id, until a cluster begins to use it.
         let used = timelines.iter().filter(|folder| folder.is_used());
         let mut used: Vec<_> = used.map(|folder| folder.id().0).collect();

@@ -11,6 +11,7 @@
 //!
 //! FENCING-1: by default, two restores of one source repeat no revision.
 
+use quorate_backup::Timelines;
 use quorate_planted::planted;
 use quorate_store::UnixMs;
 
@@ -74,6 +75,15 @@ pub(crate) fn first_revision(
         return Err(ReusedRevisions { bump: first - revision, highest, min_bump });
     }
     Ok(first)
+}
+
+/// Raises `highest` for a timeline that cannot be read. An earlier restore may have begun it at the
+/// clock's revision. The margin admits a `--bump-revision` that a recent attempt has advised.
+pub(crate) fn allow_for_unread(highest: u64, location: Option<&Timelines>, now: UnixMs) -> u64 {
+    if location.is_some_and(Timelines::has_unread_timeline) {
+        return highest.max(clock_revision(now).saturating_sub(REVISION_BUMP));
+    }
+    highest
 }
 
 /// Whether the clock gives the first revision after `highest`. A clock that shows less than one

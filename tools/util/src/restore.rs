@@ -259,13 +259,18 @@ fn source_revision(source: &Timelines, past: &Past) -> u64 {
 /// The periods of all timelines, with headings if there are several.
 fn list(location: &Repository) -> Result<Vec<String>, BackupError> {
     let timelines = location.timelines()?;
-    if timelines.iter().all(|folder| folder.end().is_none()) {
+    if timelines.iter().all(|folder| folder.end().is_none()) && !timelines.has_unread_timeline() {
         return Err(BackupError::NoCopy);
     }
     let open: Vec<_> = timelines.open().iter().map(|folder| folder.id()).collect();
     let mut lines = Vec::new();
     for folder in timelines.iter() {
         let id = folder.id();
+        if let Some(error) = folder.read_error() {
+            let remark = if open.contains(&id) { "" } else { " (replaced)" };
+            lines.push(format!("timeline {id}{remark}: cannot be read: {error}"));
+            continue;
+        }
         if folder.end().is_none() {
             lines.push(format!("timeline {id}: no full copy"));
             lines.extend(folder.damage().map(|damage| format!("warning: {damage}")));

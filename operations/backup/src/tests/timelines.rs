@@ -5,7 +5,7 @@ use quorate_store::Replaced;
 use super::*;
 
 /// Announces a timeline that replaces all others, as the restore of a snapshot does.
-fn replace_all(location: &Repository, seed: u64) -> TimelineId {
+pub(super) fn replace_all(location: &Repository, seed: u64) -> TimelineId {
     let id = TimelineId::derive([seed]);
     let predecessors = location.timelines().unwrap().predecessors(Some(id));
     let timeline = Timeline {
@@ -19,7 +19,7 @@ fn replace_all(location: &Repository, seed: u64) -> TimelineId {
 }
 
 /// Lists a full copy, of which only the name matters.
-fn add_copy(location: &Repository, id: TimelineId, index: u64, time: u64) {
+pub(super) fn add_copy(location: &Repository, id: TimelineId, index: u64, time: u64) {
     let point = Point { index, revision: 1, time: UnixMs(time) };
     location.timeline(id).put(&FullCopy { point, parts: 1, bytes: 1 }.name(), Vec::new()).unwrap();
 }

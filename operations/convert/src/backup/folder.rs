@@ -4,7 +4,7 @@
 //! the root of the location, and the others were in `restored/NUMBER`.
 
 use quorate_backup::{
-    BackupError, Point, Record, Repository, Request, Response, StoreResult, prefix_of,
+    BackupError, Point, Record, Repository, Request, Response, StoreResult, prefix_of, timeline_of,
 };
 use quorate_store::codec::{DecodeError, Read, Wire as _};
 use quorate_store::{Replaced, Timeline, TimelineId, UnixMs};
@@ -59,23 +59,30 @@ impl OldFolder {
         Ok((folder.end()?.index > 0).then_some(folder))
     }
 
-    /// The numbered backups of a location whose root has these folders.
+    /// The numbered backups of a location whose root has these folders, with an error for each
+    /// that may exist, but cannot be listed.
     pub(super) fn find_numbered(
         older: &Repository,
         root_folders: &[String],
-    ) -> Result<Vec<Self>, BackupError> {
+    ) -> Vec<(TimelineId, Result<Self, BackupError>)> {
         let mut folders = Vec::new();
+        let mut candidates = Vec::new();
         if root_folders.iter().any(|name| name == FULL || name == LOG) {
-            folders.extend(Self::numbered(older, 1)?);
+            candidates.push(1);
         }
         if root_folders.iter().any(|name| name == RESTORED) {
-            for name in list(older, Request::ListFolders(RESTORED.to_owned()))? {
-                if let [number @ 2..=MAX_NUMBER] = numbers(&name)[..] {
-                    folders.extend(Self::numbered(older, number)?);
-                }
+            match list(older, Request::ListFolders(RESTORED.to_owned())) {
+                Ok(names) => candidates.extend(names.iter().filter_map(|name| number_of(name))),
+                // The first backup there has this number.
+                Err(error) => folders.push((id_of(2), Err(error))),
             }
         }
-        Ok(folders)
+        for number in candidates {
+            if let Some(lookup) = Self::numbered(older, number).transpose() {
+                folders.push((id_of(number), lookup));
+            }
+        }
+        folders
     }
 
     /// `None` unless it has a full copy or a log chunk. Other programs use these names, too.
@@ -118,12 +125,8 @@ impl OldFolder {
     }
 
     /// The id of its cluster; `None` if no readable object has it.
-    pub(super) fn cluster_id(&self) -> Result<Option<u64>, BackupError> {
-        match self.record() {
-            Ok(record) => Ok(record.map(|record| record.cluster_id)),
-            Err(BackupError::Corrupt(..) | BackupError::Key(_)) => Ok(None),
-            Err(error) => Err(error),
-        }
+    pub(super) fn cluster_id(&self) -> Option<u64> {
+        Some(self.record().ok()??.cluster_id)
     }
 
     /// The newest state in the name of an object; zeros if there is none.
@@ -187,6 +190,17 @@ impl OldFolder {
         let wall_ms = read.u64()?.max(end.time.0);
         Ok(Record::new(cluster_id, timeline, wall_ms, read.u64()?))
     }
+}
+
+/// Whether a backup of any format may have this folder at the root of its location.
+pub fn is_root_folder(name: &str) -> bool {
+    timeline_of(name).is_some() || [FULL, LOG, RESTORED].contains(&name)
+}
+
+/// The number of the backup in this folder of `restored`.
+fn number_of(name: &str) -> Option<u64> {
+    let [number @ 2..=MAX_NUMBER] = numbers(name)[..] else { return None };
+    Some(number)
 }
 
 /// Executes a listing.

@@ -125,6 +125,35 @@ fn other_files_in_the_old_folders_are_no_backup() {
     assert_eq!(objects.location().timelines().unwrap().iter().count(), 1);
 }
 
+/// BACKUP-17
+#[test]
+fn an_old_folder_that_cannot_be_listed_hides_no_other_one_and_stays_open() {
+    struct Denying(Repository, &'static str);
+    impl ObjectStore for Denying {
+        fn execute(&self, request: Request) -> StoreResult {
+            if format!("{request:?}").contains(self.1) {
+                return Err(BackupError::Refused("denied".into()));
+            }
+            self.0.0.execute(request)
+        }
+    }
+    let mut objects = Objects::default();
+    objects.add_current(CLUSTER + 2, 10);
+    objects.add_numbered("restored/2/", 20);
+    objects.add_old(0);
+    for (denied, id) in [("restored", FIRST.0 + 1), ("restored/2", FIRST.0 + 1), ("d111", OLD.0)] {
+        let [current, older] = [false, true].map(|reads_older| {
+            let reader = Repository(Rc::new(Reader { objects: objects.clone(), reads_older }));
+            Repository(Rc::new(Denying(reader, denied)))
+        });
+        let location = Repository(Rc::new(ConvertingStore::new(current, older)));
+        let timelines = location.timelines().unwrap();
+        assert!(timelines.get(NEW).unwrap().end().is_some(), "{denied}");
+        let latest = timelines.latest(RecoveryTarget::Latest);
+        assert!(matches!(latest, Err(BackupError::Unreadable(found, _)) if found.0 == id));
+    }
+}
+
 #[test]
 fn an_old_record_replaces_a_backup_only_up_to_its_index() {
     let mut objects = Objects::default();

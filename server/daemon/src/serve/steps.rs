@@ -360,7 +360,7 @@ async fn has_writes(location: Location, timeout: Duration) -> Result<bool, Strin
     let probe =
         blocking(move || probed.open_for_member()?.0.execute(Request::ListFolders(String::new())));
     let result = match tokio::time::timeout(timeout, probe).await {
-        Ok(Ok(_)) => blocking(move || Ok(location.open()?.timelines()?.has_writes())).await,
+        Ok(Ok(_)) => blocking(move || location.open()?.timelines()?.has_writes()).await,
         Ok(Err(error)) => Err(error),
         Err(_) => Err(BackupError::Store("it does not respond".to_owned())),
     };
