@@ -259,6 +259,11 @@ impl Receiving {
         Meta::decode(&self.meta).map(|meta| meta.time)
     }
 
+    /// The oldest revision that the state can read; `None` before the first frame.
+    pub fn oldest_revision(&self) -> Option<quorate_store::Revision> {
+        self.loader.oldest_revision()
+    }
+
     /// Whether the end was received.
     pub fn is_complete(&self) -> bool {
         self.is_complete

@@ -127,6 +127,11 @@ impl Loader {
         Self { is_digest_only: true, ..Self::default() }
     }
 
+    /// See [`Store::oldest`]; `None` before the first row.
+    pub fn oldest_revision(&self) -> Option<Revision> {
+        self.has_head.then(|| self.store.oldest())
+    }
+
     /// Reads the next row.
     ///
     /// # Errors

@@ -152,13 +152,6 @@ impl Catalog {
         periods
     }
 
-    /// The restorable periods, one on each line.
-    pub fn describe_periods(&self) -> String {
-        let periods = self.periods().into_iter();
-        let lines = periods.map(|(first, last)| format!("restorable: {first} to {last}"));
-        lines.collect::<Vec<_>>().join("\n")
-    }
-
     /// Whether one of its periods has this point.
     pub(crate) fn covers(&self, target: RecoveryTarget) -> bool {
         self.periods().iter().any(|(first, last)| match target {

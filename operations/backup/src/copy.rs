@@ -6,7 +6,7 @@ use quorate_log::{CopiedValue, EntryAt};
 use quorate_member::StateMachine;
 use quorate_member::transfer::{Receiving, split_frame};
 use quorate_store::codec::{DecodeError, Read, Write as _};
-use quorate_store::{ClusterTime, Loader};
+use quorate_store::{ClusterTime, Loader, Revision};
 
 use crate::limits::{MAX_ENTRY_BYTES, SizeLimit};
 use crate::{BackupError, FullCopy, Point, Repository};
@@ -121,6 +121,21 @@ impl Repository {
             let numbers = (first..copy.parts).take(BATCH_PARTS);
             self.get_all(numbers.map(move |number| copy.part_name(number)))
         })
+    }
+
+    /// The oldest revision in the history of a copy. The frame after its head has that.
+    pub(crate) fn oldest_revision(&self, copy: &FullCopy) -> Result<Revision, BackupError> {
+        let invalid = |error: DecodeError| BackupError::corrupt(&copy.name(), error);
+        let mut part = Read::new(self.get(&copy.part_name(0))?);
+        let head = part.bytes().map_err(invalid)?;
+        let mut state = Receiving::begin(head).map_err(invalid)?.with_loader(Loader::digest_only());
+        if part.is_empty() {
+            part = Read::new(self.get(&copy.part_name(1))?);
+        }
+        let frame = part.bytes().map_err(invalid)?;
+        let (values, _) = Receiving::values(&frame).map_err(invalid)?;
+        state.take(frame, &vec![NOWHERE; values.len()]).map_err(invalid)?;
+        state.oldest_revision().ok_or(DecodeError::Truncated).map_err(invalid)
     }
 
     /// Rebuilds the state of a copy, and compares its digest.

@@ -337,6 +337,26 @@ fn a_gap_is_filled_from_the_history_in_the_next_copy() {
 }
 
 #[test]
+fn the_periods_with_their_histories_are_exactly_the_restorable_revisions() {
+    for compacted in [30, 32, 36] {
+        let mut source = Source::filled();
+        source.write_up_to(34, 0);
+        source.uploaded = source.now().index;
+        source.write_up_to(36, 0);
+        source.apply(&Operation::Compact { revision: compacted }, 360);
+        source.upload();
+        source.copy(0).finish(&|| {}).unwrap();
+        let mut listed = Vec::new();
+        for period in source.repository.periods(&source.catalog()) {
+            listed.extend(period.history.unwrap());
+            listed.extend(period.first.revision..=period.last.revision);
+        }
+        let restorable = (1..40).filter(|revision| source.restore(Revision(*revision)).is_ok());
+        assert_eq!(listed, restorable.collect::<Vec<_>>(), "compacted at {compacted}");
+    }
+}
+
+#[test]
 fn corrupt_objects_are_reported_and_avoided() {
     let source = Source::filled();
     let catalog = source.catalog();

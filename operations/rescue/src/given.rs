@@ -99,7 +99,7 @@ pub fn download_point<D: Disk>(
     let repository = location.timeline(timeline);
     await_upload(&repository, &mut catalog)?;
     let restored = restore(&repository, &catalog, at, scratch);
-    let mut restored = restored.map_err(|error| explain(&error, &catalog))?;
+    let mut restored = restored.map_err(|error| explain(&error, &repository, &catalog))?;
     restored.head.members.clear();
     write_checkpoint(&restored, scratch)?;
     restored.notes.extend(restored.describe_end());
@@ -110,7 +110,7 @@ pub fn download_point<D: Disk>(
 
 /// The text of a restore's error, with what else the operator can restore from `catalog`.
 #[must_use]
-pub fn explain(error: &BackupError, catalog: &Catalog) -> String {
+pub fn explain(error: &BackupError, repository: &Repository, catalog: &Catalog) -> String {
     if let BackupError::Corrupt(name, _) = error
         && let Some(end) = catalog.before(name)
     {
@@ -125,7 +125,7 @@ pub fn explain(error: &BackupError, catalog: &Catalog) -> String {
         error,
         BackupError::NotCovered(_) | BackupError::UnknownTime(UnknownTime::BeforeHistory)
     ) {
-        let periods = catalog.describe_periods().replace('\n', "; ");
+        let periods = repository.describe_periods(catalog).join("; ");
         return format!("{error}: choose another --at or --timeline ({periods})");
     }
     error.to_string()

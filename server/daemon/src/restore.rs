@@ -87,7 +87,8 @@ pub(crate) fn restore_source(
     let at = source.at;
     let timelines = location.timelines_for(source.timeline)?;
     let (timeline, mut catalog) = location.select(&timelines, source.timeline, at)?;
-    await_target(&location.timeline(timeline), &mut catalog, at)?;
+    let repository = location.timeline(timeline);
+    await_target(&repository, &mut catalog, at)?;
     let source_revision = timelines.highest_revision();
     let mut settings = RestoreSettings {
         protects_clients: true,
@@ -102,9 +103,9 @@ pub(crate) fn restore_source(
     let past = Past::Agreed(Predecessors::default());
     let restoration = Restoration::new(settings, plan.cluster_id, first_members, past);
     let cluster = write(plan, path, |journal| {
-        let restored = quorate_backup::restore(&location.timeline(timeline), &catalog, at, journal);
+        let restored = quorate_backup::restore(&repository, &catalog, at, journal);
         let restored = restored.map_err(|error| {
-            format!("{error} ({})", catalog.describe_periods().replace('\n', "; "))
+            format!("{error} ({})", repository.describe_periods(&catalog).join("; "))
         })?;
         // The source may still be written, so comparing with its end could divide the founders.
         restoration.write_backup(restored, journal).map_err(explain_stale_locks)

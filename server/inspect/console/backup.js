@@ -63,7 +63,7 @@ function Periods({ milestone }) {
     ${data && html`<${Table} label="Restore windows" columns=${PERIOD_COLUMNS} rows=${periods.toReversed()} empty="None. The backup location has no full copy of this cluster." />`}
     ${newest && html`
       <p class="facts-line">
-        ${!error && html`<span>You can restore to any revision within a window${periods.length > 1 ? ", but not between windows" : ""}.</span>`}
+        ${!error && html`<span>You can restore to any revision within a window${periods.length > 1 ? ". Between windows, only keys that were not compacted remain: see quoratectl backup list" : ""}.</span>`}
         <span>${copies.length > 1 ? `Latest of ${number(copies.length)} full copies` : "Full copy"}: ${date(newest.taken_at)}, ${size(newest.bytes)}</span>
       </p>`}`;
 }

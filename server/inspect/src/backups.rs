@@ -112,10 +112,10 @@ fn read(
         node.backups().acknowledge_gap(location, ancestry, gap)?;
     }
     let (catalog, restored_revision, problems) = if request.verify {
-        let verified = node.backups().verify_backup(location, ancestry, reserve)?;
+        let verified = node.backups().verify_backup(location, ancestry, reserve.clone())?;
         (verified.catalog, verified.revision, verified.problems)
     } else {
-        (location.open_reserving(reserve)?.of_cluster(ancestry)?.catalog()?, 0, Vec::new())
+        (location.open_reserving(reserve.clone())?.of_cluster(ancestry)?.catalog()?, 0, Vec::new())
     };
     let copies = catalog.copies.iter().map(|copy| BackupCopy {
         revision: copy.point.revision,
@@ -127,11 +127,21 @@ fn read(
         first_at: first.time.0,
         last_revision: last.revision,
         last_at: last.time.0,
+        history_revision: 0,
     };
+    let mut periods: Vec<_> = catalog.periods().into_iter().map(period).collect();
+    if let Some(timeline) = &ancestry.timeline
+        && request.with_history
+    {
+        let repository = location.open_reserving(reserve)?.timeline(timeline.id);
+        for (period, read) in periods.iter_mut().zip(repository.periods(&catalog)) {
+            period.history_revision = read.history.ok().and_then(Iterator::min).unwrap_or(0);
+        }
+    }
     Ok(BackupsResponse {
         header: None,
         copies: copies.collect(),
-        periods: catalog.periods().into_iter().map(period).collect(),
+        periods,
         restored_revision,
         problems,
     })

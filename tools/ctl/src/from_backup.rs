@@ -207,7 +207,8 @@ impl Backup {
     fn explain(&self, error: BackupError) -> Failure {
         match &error {
             BackupError::NotCovered(_) | BackupError::UnknownTime(UnknownTime::BeforeHistory) => {
-                failed(error).with_details(self.archive.catalog.describe_periods().lines())
+                let Archive { repository, catalog, .. } = &self.archive;
+                failed(error).with_details(repository.describe_periods(catalog))
             }
             BackupError::Corrupt(name, _) => match self.archive.catalog.before(name) {
                 Some(end) => {

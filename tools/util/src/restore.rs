@@ -196,7 +196,8 @@ fn restore_backup(command: &RestoreBackup, url: &str) -> Done {
         });
         let restored = quorate_backup::restore(&repository, &catalog, at, journal);
         drop(repository);
-        let restored = restored.map_err(|error| explain(&error, &catalog))?;
+        let restored =
+            restored.map_err(|error| explain(&error, &source.timeline(timeline), &catalog))?;
         if matches!(at, RecoveryTarget::Time(_)) {
             note(format!("{at} is revision {} in the backup", restored.head.revision));
         }
@@ -288,7 +289,8 @@ fn list(location: &Repository) -> Result<Vec<String>, BackupError> {
         if timelines.iter().count() > 1 {
             lines.push(format!("timeline {id}{remark}:"));
         }
-        lines.extend(location.timeline(id).catalog()?.describe_periods().lines().map(String::from));
+        let repository = location.timeline(id);
+        lines.extend(repository.describe_periods(&repository.catalog()?));
         let end = folder.check_end().and_then(|()| folder.check_record());
         lines.extend(end.err().map(|error| format!("warning: {error}")));
     }

@@ -123,7 +123,8 @@ fn unreported_gap(listing: &BackupsResponse) -> Option<String> {
 }
 
 async fn list(context: &Context, report: &Report) -> Result<Vec<String>, Failure> {
-    let response = request(context, report, BackupsRequest::default()).await?;
+    let listing = BackupsRequest { with_history: true, ..Default::default() };
+    let response = request(context, report, listing).await?;
     context.print.response(&response, |out| show(&response, out))?;
     if !response.periods.is_empty() {
         return Ok(Vec::new());
@@ -133,7 +134,7 @@ async fn list(context: &Context, report: &Report) -> Result<Vec<String>, Failure
 
 async fn verify(context: &Context, report: &Report) -> Result<Vec<String>, Failure> {
     let response =
-        request(context, report, BackupsRequest { verify: true, acknowledge: None }).await?;
+        request(context, report, BackupsRequest { verify: true, ..Default::default() }).await?;
     context.print.response(&response, |out| show(&response, out))?;
     let backup = leader_backup(report);
     let uploaded = backup.as_ref().map_or(0, |backup| backup.revision);
@@ -170,7 +171,8 @@ async fn acknowledge(context: &Context, report: &Report) -> Result<(), Failure> 
         }
         return context.print.response(backup, |out| out.line("there is no gap to acknowledge"));
     };
-    request(context, report, BackupsRequest { verify: false, acknowledge: Some(gap) }).await?;
+    request(context, report, BackupsRequest { acknowledge: Some(gap), ..Default::default() })
+        .await?;
     let is_reported = |backup: &BackupStatus| backup.gap == Some(gap);
     let later = fetch_while(context, ACKNOWLEDGEMENT_TIMEOUT, is_reported).await?;
     if is_reported(leader_backup(&later)?) {
@@ -244,6 +246,9 @@ fn show(response: &BackupsResponse, out: &mut Text) {
     out.lines(columns(&response.copies, row));
     for period in &response.periods {
         let first = period.first_revision;
+        if (1..first).contains(&period.history_revision) {
+            out.line(quorate_backup::describe_history(&(period.history_revision..=first - 1)));
+        }
         let last = period.last_revision;
         let from = rfc3339(period.first_at);
         let to = rfc3339(period.last_at);
