@@ -10,6 +10,8 @@ pub(crate) const MISSED_HEARTBEATS: u32 = 4;
 pub const QUIET_PERIOD: Duration = HEARTBEAT_INTERVAL.saturating_mul(MISSED_HEARTBEATS);
 /// The backup of a running cluster proves a time after at most this long, also when it is idle.
 pub const PROOF_DELAY: Duration = HEARTBEAT_INTERVAL.saturating_mul(2);
+/// The server's [`WriterConfig::quick_check_interval`] for an object store.
+pub const QUICK_CHECK_INTERVAL: Duration = Duration::from_mins(1);
 /// The next check of the repository is due after this multiple of the time that the last one took.
 const CHECK_FACTOR: u32 = 200;
 
@@ -35,6 +37,9 @@ pub struct WriterConfig {
     pub follower_interval: Duration,
     /// Minimum and maximum time between two checks of the repository.
     pub check_interval: (Duration, Duration),
+    /// Where listings cost money: the minimum time between two quick checks, which replace most
+    /// checks. Those then have the maximum of [`Self::check_interval`].
+    pub quick_check_interval: Option<Duration>,
     /// For how long the wall clock must show that an inherited copy is too old (BACKUP-6).
     pub clock_confirmation: Duration,
     /// A full copy or an expiry is reported as failing after this time without progress.
@@ -68,6 +73,7 @@ impl Default for WriterConfig {
             record_interval: Duration::from_mins(5),
             follower_interval: Duration::from_millis(100),
             check_interval: (Duration::from_secs(5), Duration::from_secs(600)),
+            quick_check_interval: None,
             clock_confirmation: Duration::from_secs(10),
             stall_timeout: Duration::from_secs(30),
             retry_pause: (Duration::from_secs(5), Duration::from_secs(600)),

@@ -38,6 +38,8 @@ pub(crate) struct Tail {
     pub(crate) catalog: Catalog,
     /// All listed full copies, oldest first.
     pub(crate) listed_copies: Vec<Point>,
+    /// The log index from which the log was listed.
+    pub(crate) from_index: u64,
 }
 
 /// The folder of the cluster's timeline. Its requests name objects relative to that.
@@ -92,7 +94,8 @@ impl Tail {
                 catalog.copies.push(*copy);
             }
         }
-        Ok(Self { catalog, listed_copies: listed.iter().map(|copy| copy.point).collect() })
+        let listed_copies = listed.iter().map(|copy| copy.point).collect();
+        Ok(Self { catalog, listed_copies, from_index: from })
     }
 }
 

@@ -68,10 +68,12 @@ impl Scan {
         mut self,
         store: &mut impl AsyncStore,
     ) -> Result<Timelines, BackupError> {
-        let ids = match self.list_folders(store).await {
+        let mut ids = match self.list_folders(store).await {
             Ok(ids) => ids,
             Err(error) => return self.read_own_folder(store, error).await,
         };
+        let listed_folders = ids.len();
+        self.choose_folders(&mut ids);
         let mut folders = Vec::new();
         for id in ids.into_iter().rev() {
             let is_own = self.own_id == Some(id);
@@ -93,12 +95,21 @@ impl Scan {
                 Err(error) => return Err(error),
             }
         }
-        Ok(Timelines::new(folders, self.invalid_object, None))
+        Ok(Timelines::new(folders, self.invalid_object, Ok(listed_folders)))
     }
 
-    /// The timelines to read.
+    fn choose_folders(&mut self, ids: &mut Vec<TimelineId>) {
+        self.own_id.take_if(|id| !ids.contains(id));
+        if let Some(own_id) = self.own_id
+            && let Some(max_other_folders) = self.max_other_folders
+        {
+            ids.sort_by_key(|id| (*id != own_id, self.replaced.contains(id)));
+            ids.truncate(1 + max_other_folders);
+        }
+    }
+
     async fn list_folders(
-        &mut self,
+        &self,
         store: &mut impl AsyncStore,
     ) -> Result<Vec<TimelineId>, BackupError> {
         let names = match store.execute(Request::ListFolders(String::new())).await {
@@ -106,16 +117,9 @@ impl Scan {
             Err(BackupError::NoDirectory(_)) if self.applied_index.is_some() => Vec::new(),
             response => response?.names(),
         };
-        let mut ids: Vec<_> = names.iter().filter_map(|name| timeline_of(name)).collect();
+        let ids: Vec<_> = names.iter().filter_map(|name| timeline_of(name)).collect();
         if ids.len() > MAX_TIMELINES || names.len() >= PAGE_NAMES {
             return Err(BackupError::TooManyFolders(MAX_TIMELINES));
-        }
-        self.own_id.take_if(|id| !ids.contains(id));
-        if let Some(own_id) = self.own_id
-            && let Some(max_other_folders) = self.max_other_folders
-        {
-            ids.sort_by_key(|id| (*id != own_id, self.replaced.contains(id)));
-            ids.truncate(1 + max_other_folders);
         }
         Ok(ids)
     }
@@ -138,7 +142,7 @@ impl Scan {
             return Err(listing_error);
         }
         let failure = ReadFailure::of(&listing_error);
-        Ok(Timelines::new(vec![folder], self.invalid_object, Some(failure)))
+        Ok(Timelines::new(vec![folder], self.invalid_object, Err(failure)))
     }
 
     /// Returns false for the folder of an earlier build. Only a converting store shows that

@@ -32,6 +32,10 @@ pub(crate) struct TakeoverCheck {
     config: WriterConfig,
     /// `None` before the first check.
     due: Option<Duration>,
+    /// The checks before this time look only at the key file.
+    next_scan: Duration,
+    /// Whether any scan has passed. Only a second one can see a heartbeat.
+    has_passed: bool,
     next_probe: Duration,
     /// The record of the cluster's folder at the last scan.
     record: Option<Record>,
@@ -80,26 +84,37 @@ impl TakeoverCheck {
 
     pub(crate) async fn run(&mut self, session: &mut Session<impl Host>) {
         let began = session.member.now;
-        let has_passed = self.check_location(&mut WhileFollowing(session)).await;
-        if session.member.role == MemberRole::Leader {
-            return;
+        if began >= self.next_scan {
+            let outcome = self.check_location(&mut WhileFollowing(session)).await;
+            if session.member.role == MemberRole::Leader {
+                return;
+            }
+            let now = session.member.now;
+            self.next_scan = now + self.note_outcome(outcome, now - began);
         }
-        let now = session.member.now;
-        let pause = match has_passed {
+        self.due = Some(self.next_scan.min(session.member.now + self.config.heartbeat_interval));
+        let key_check = session.call(async |host| host.check_key().await).await;
+        self.key_file_error = key_check.err().map(|error| error.to_string());
+    }
+
+    /// Takes the result of [`Self::check_location`], and returns the pause before the next one.
+    fn note_outcome(&mut self, outcome: Result<bool, BackupError>, took: Duration) -> Duration {
+        match outcome {
             Ok(true) => {
                 self.has_store_failed = false;
                 self.error = None;
-                self.config.check_pause(now - began).max(self.config.heartbeat_interval)
+                let has_passed_before = std::mem::replace(&mut self.has_passed, true);
+                if has_passed_before && self.config.quick_check_interval.is_some() {
+                    return self.config.check_interval.1;
+                }
+                self.config.check_pause(took).max(self.config.heartbeat_interval)
             }
             Ok(false) => self.retry_pause(),
             Err(error) => {
                 self.fail(&error);
                 self.retry_pause()
             }
-        };
-        self.due = Some(now + pause);
-        let key_check = session.call(async |host| host.check_key().await).await;
-        self.key_file_error = key_check.err().map(|error| error.to_string());
+        }
     }
 
     /// Returns false if the leader may just not have written yet.

@@ -30,6 +30,7 @@ mod location_use;
 mod members;
 mod older;
 mod proof;
+mod quick_check;
 mod sizes;
 mod timelines;
 mod unreadable;

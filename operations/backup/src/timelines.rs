@@ -71,6 +71,8 @@ pub struct Timelines {
     folders: Vec<Folder>,
     /// Describes the first invalid object that the scan has skipped.
     invalid_object: Option<String>,
+    /// The number of folders in the listing, including those that the scan has omitted.
+    pub(crate) listed_folders: usize,
     /// Why the scan has read only the folder of one timeline.
     listing_failure: Option<ReadFailure>,
 }
@@ -225,13 +227,15 @@ impl Folder {
 }
 
 impl Timelines {
+    /// `listing` has the number of listed folders.
     pub(crate) fn new(
         mut folders: Vec<Folder>,
         invalid_object: Option<String>,
-        listing_failure: Option<ReadFailure>,
+        listing: Result<usize, ReadFailure>,
     ) -> Self {
         folders.sort_by_key(|folder| (folder.timeline.first_revision, folder.id()));
-        Self { folders, invalid_object, listing_failure }
+        let listed_folders = *listing.as_ref().unwrap_or(&0);
+        Self { folders, invalid_object, listed_folders, listing_failure: listing.err() }
     }
 
     /// All of them, also those without data.

@@ -24,13 +24,14 @@ use crate::limits::MAX_CHUNK_ENTRIES;
 use crate::log::{LogEntries, Trailer};
 use crate::point::Point;
 use crate::prefix::{InFolder, execute_in};
+use crate::quick_check::QuickCheck;
 use crate::resume::{OwnFolder, Resumption, Tail};
 use crate::scan::Scan;
 use crate::session::Session;
 use crate::sizes::Sizes;
 use crate::status::Upload;
 use crate::target::RecoveryTarget;
-use crate::timelines::Folder;
+use crate::timelines::{Folder, Timelines};
 use crate::window::RestoreWindow;
 
 /// Uploads the log.
@@ -62,6 +63,8 @@ pub(crate) struct Uploader {
     /// Whether the last check has shown that the folder has this cluster's log.
     has_passed_check: bool,
     next_check: Duration,
+    /// `None` if the next check is due soon in any case.
+    quick_check: Option<QuickCheck>,
     /// Later writes may not be restorable from full copies up to this log index.
     damaged_index: u64,
     pub(crate) sizes: Sizes,
@@ -127,6 +130,24 @@ impl Uploader {
         self.position.is_none() || member.now >= self.next_check || self.has_left_timeline(member)
     }
 
+    /// Makes a check due unless a quick one passes (BACKUP-21).
+    pub(crate) async fn check_quickly(&mut self, session: &mut Session<impl Host>) {
+        let began = session.member.now;
+        if self.is_check_due(&session.member) {
+            return;
+        }
+        let Some(quick_check) = self.quick_check.as_mut().filter(|one| began >= one.due) else {
+            return;
+        };
+        // The check reports an error if that lasts.
+        if !quick_check.passes(session, self.timeline.id).await.unwrap_or(false) {
+            return self.check_soon();
+        }
+        let now = session.member.now;
+        let interval = self.config.quick_check_interval.unwrap_or_default();
+        quick_check.due = now + self.config.check_pause(now - began).max(interval);
+    }
+
     /// Begins a check. Returns whether the cluster has another timeline than at the last one.
     pub(crate) fn follow_timeline(&mut self, member: &MemberView) -> Result<bool, BackupError> {
         self.has_passed_check = false;
@@ -149,11 +170,18 @@ impl Uploader {
         session: &mut Session<impl Host>,
         began: Duration,
     ) -> Result<Option<u64>, BackupError> {
-        let lacks_record = !self.check_location(session).await?;
+        let timelines = Scan::routine(&session.member).run(session).await?;
+        let lacks_record = !self.check_location(session, &timelines).await?;
         let recorded = self.last_upload;
         let uploaded_index = recorded.map_or(0, |upload| upload.point.index);
         let mut folder = self.folder(session);
         let mut tail = Tail::list(&mut folder, uploaded_index, lacks_record).await?;
+        let quick_check = QuickCheck {
+            due: Duration::ZERO,
+            folders: timelines.listed_folders,
+            from_index: tail.from_index,
+            chunks: tail.catalog.log.len(),
+        };
         catch_up(folder.session).await?;
         let resumption = folder.compare(&mut tail.catalog, recorded).await?;
         let member = &session.member;
@@ -176,6 +204,13 @@ impl Uploader {
             Resumption::Fork(index) => return Ok(Some(index)),
         };
         self.next_check = member.now + self.config.check_pause(member.now - began);
+        self.quick_check = None;
+        if let Some(interval) = self.config.quick_check_interval
+            && timelines.transient_failure().is_none()
+        {
+            self.quick_check = Some(QuickCheck { due: member.now + interval, ..quick_check });
+            self.next_check = member.now + self.config.check_interval.1;
+        }
         self.end_check(&tail, end, lacks_record, member);
         Ok(None)
     }
@@ -275,8 +310,8 @@ impl Uploader {
     async fn check_location(
         &mut self,
         session: &mut Session<impl Host>,
+        timelines: &Timelines,
     ) -> Result<bool, BackupError> {
-        let timelines = Scan::routine(&session.member).run(session).await?;
         self.other_timeline = None;
         self.invalid_object = timelines.describe_invalid();
         let is_allowed = self.has_uploaded || self.config.may_share_location;
@@ -289,7 +324,7 @@ impl Uploader {
         self.heartbeat.note_record(record, session.member.now);
         let Some(folder) = timelines.get(id) else {
             if self.config.is_directory {
-                if !session.member.location_use.may_create(id, &timelines) {
+                if !session.member.location_use.may_create(id, timelines) {
                     return Err(BackupError::NoFolder(id));
                 }
                 session.call(async |host| host.create_folder(id).await).await?;
@@ -397,6 +432,9 @@ impl Uploader {
         self.sizes.add_chunk(end.index + 1 - first, content.len() as u64);
         let request = LogEntries::put(&chunk, content, is_last.then_some(trailer));
         execute_in(session, self.timeline.id, request).await?;
+        if let Some(quick_check) = &mut self.quick_check {
+            quick_check.chunks += 1;
+        }
         let Trailer { client_writes, epoch, .. } = trailer;
         let upload = is_last.then_some(UploadEnd { point: end, client_writes, epoch });
         self.note_upload(upload);

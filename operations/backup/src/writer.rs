@@ -5,7 +5,8 @@
 //!
 //! 1. If it has just become the leader, after a failure, and from time to time, it checks the
 //!    repository: whether it may write there (`timelines`), where the log in its folder ends, and
-//!    whether that log is its own (`resume`), and how far back it reaches (`window`).
+//!    whether that log is its own (`resume`), and how far back it reaches (`window`). In an object
+//!    store, a `quick_check` usually shows that this is not necessary.
 //! 2. It uploads the entries that the member has applied since then (`upload`), and tells readers
 //!    where they end (`heartbeat`).
 //! 3. It looks whether the operator has acknowledged a gap (`gaps`), checks that the key file is
@@ -191,6 +192,7 @@ impl<H: Host> BackupWriter<H> {
             progress.confirmation = Confirmation::Pending(member.now);
         }
         self.takeover = TakeoverCheck::new(self.config);
+        self.uploader.check_quickly(&mut self.session).await;
         let mut result = self.upload().await;
         if result.is_ok() {
             result = self.update_gaps().await;
@@ -255,7 +257,7 @@ impl<H: Host> BackupWriter<H> {
     async fn update_gaps(&mut self) -> Result<(), BackupError> {
         self.gaps.update(&self.uploader.coverage, self.uploader.base_copy());
         let member = &self.session.member;
-        let pause = self.config.check_interval.0;
+        let pause = self.config.quick_check_interval.unwrap_or(self.config.check_interval.0);
         if self.gaps.gap(member.applied.time, self.config.retention).is_some()
             && let Some(request) = self.gaps.list_acknowledgements(member.now, pause)
         {

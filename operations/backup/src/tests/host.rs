@@ -19,6 +19,8 @@ pub(super) struct TestHost {
     pub(super) has_lost_quorum: bool,
     pub(super) is_read_only: bool,
     pub(super) refusal: Refusal,
+    /// The number of listings that it has executed.
+    pub(super) listings: usize,
     events: VecDeque<Event>,
 }
 
@@ -60,6 +62,7 @@ impl TestHost {
             has_lost_quorum: false,
             is_read_only: false,
             refusal: Refusal::Nothing,
+            listings: 0,
             events: VecDeque::new(),
         }
     }
@@ -97,7 +100,9 @@ impl AsyncStore for TestHost {
                 return Err(BackupError::Store("forbidden".into()));
             }
         }
-        self.location.execute(request).await
+        let response = self.location.execute(request).await;
+        self.listings += usize::from(matches!(response, Ok(Response::Names(_))));
+        response
     }
 }
 

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use quorate_backup::{
     AsyncStore, BackupError, BackupJob, Event, Host, LocationUse, MemberView, Point, Progress,
-    Repository, Request, StoreResult, Work, WriterConfig, run_blocking, write_backup,
+    QUICK_CHECK_INTERVAL, Repository, Request, StoreResult, Work, WriterConfig, run_blocking,
+    write_backup,
 };
 use quorate_backup_io::{KeyCheck, Location};
 use quorate_store::{BytesError, MemberChange, Operation, Requester, TimelineId, ValueAt, Values};
@@ -64,12 +65,14 @@ impl BackupThread {
         let (sender, events) = mpsc::channel();
         let (end, ended) = oneshot::channel();
         backups.events.get_or_init(|| sender);
+        let is_directory = config.location.is_directory();
         let context = JobContext {
             backups: backups.clone(),
             config: WriterConfig {
                 copy_interval: config.interval,
                 retention: config.retention,
-                is_directory: config.location.is_directory(),
+                is_directory,
+                quick_check_interval: (!is_directory).then_some(QUICK_CHECK_INTERVAL),
                 may_share_location: config.may_share_location,
                 follower_interval: backups.base.process.config().heartbeat_interval,
                 seed: u64::from_le_bytes(quorate_os::random()),

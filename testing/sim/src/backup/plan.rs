@@ -89,7 +89,7 @@ impl BackupPlan {
 fn draw_writer(rng: &mut Rng, round_ms: u64) -> WriterConfig {
     let rounds = |count: u64| Duration::from_millis(count * round_ms);
     let min_check = rounds(1 + rng.below(6));
-    WriterConfig {
+    let mut config = WriterConfig {
         copy_interval: rounds(*rng.pick(&[3, 6, 12, 25])),
         retention: (!rng.one_in(5)).then(|| rounds(*rng.pick(&[0, 4, 10, 20, 40]))),
         is_directory: rng.one_in(2),
@@ -100,11 +100,14 @@ fn draw_writer(rng: &mut Rng, round_ms: u64) -> WriterConfig {
         record_interval: rounds(*rng.pick(&[20, 60, 300])),
         follower_interval: rounds(1) / 2,
         check_interval: (min_check, min_check + rounds(rng.below(10))),
+        quick_check_interval: None,
         clock_confirmation: rounds(1 + rng.below(10)),
         stall_timeout: rounds(STALL_ROUNDS),
         retry_pause: (rounds(2), rounds(50)),
         object_bytes: *rng.pick(&[100, 600, 4_000, 20_000]),
-    }
+    };
+    config.quick_check_interval = (!config.is_directory).then_some(min_check);
+    config
 }
 
 /// Each run has only some kinds of faults, because one kind can hide the effects of another.
