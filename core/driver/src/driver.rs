@@ -287,6 +287,7 @@ impl Driver {
                 .any(|problem| problem.work == Work::ReceiveState),
             uploaded: host.uploaded(),
             backlog_start: host.backlog_start(),
+            backup_notice: host.backup_notice(),
         };
         host.member(|member, now| {
             let mut results = done.into_iter();

@@ -64,6 +64,9 @@ pub trait Host: Shared {
     /// See [`quorate_member::Conditions::backlog_start`].
     fn backlog_start(&self) -> u64;
 
+    /// See [`quorate_member::Conditions::backup_notice`].
+    fn backup_notice(&self) -> quorate_member::BackupNotice;
+
     /// The length of a segment's file, in bytes; 0 if there is none.
     fn segment_bytes(&self, segment: u32) -> u64;
 

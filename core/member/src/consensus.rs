@@ -40,6 +40,7 @@ use quorate_store::{ClusterTime, Command, MemberInfo, Role};
 
 use self::attempts::Attempts;
 use self::backup::BackupProgress;
+pub use self::backup::{BackupNotice, BackupPeers, UploadRequest};
 use self::format::Formats;
 use self::hand_over::HandOver;
 use self::health::Checks;
@@ -687,6 +688,9 @@ impl Consensus {
                 self.handle_state_request(now, from, term, index, out);
             }
             Frame::BackedUp(index) => self.backup.index = self.backup.index.max(index),
+            Frame::BackupNotice(location, index) => {
+                self.receive_backup_notice(from, location, index)
+            }
             Frame::ExceededLimits(index, exceeded) => self.promotion.note(from, index, exceeded),
             Frame::CheckRequest(_)
             | Frame::CheckRound(..)

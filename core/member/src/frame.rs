@@ -50,6 +50,9 @@ pub(crate) enum Frame {
     Fingerprint(u64),
     /// The continuous backup has the log up to this index.
     BackedUp(u64),
+    /// A hash of the leader's backup location, and the index after which the receiver should upload
+    /// the log. Each is 0 if there is none.
+    BackupNotice(u64, u64),
     /// Term and index of the leader's last entry, for a member that has lost the end of its log.
     LastEntry(u64, u64),
     /// The sender's last applied index, and the limits that it exceeds with that state.
@@ -101,6 +104,7 @@ wire! {
         22 => CheckRound(term, round),
         23 => Report(term, report),
         24 => Verdict(term, number, health),
+        25 => BackupNotice(location, index),
     } else "kind of frame"
 }
 
@@ -198,6 +202,7 @@ mod tests {
             Frame::Memory(1),
             Frame::Fingerprint(1),
             Frame::BackedUp(1),
+            Frame::BackupNotice(1, 2),
             Frame::LastEntry(1, 2),
             Frame::ExceededLimits(1, exceeded(true, false)),
             Frame::ExceededLimits(1, exceeded(false, true)),

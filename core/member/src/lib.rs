@@ -209,7 +209,9 @@ pub use apply::{Applier, apply_batch};
 pub use boot::{Boot, Settings};
 pub use checkpoint::{Checkpoint, CheckpointJob, Walk};
 pub use clocks::{ClusterClock, Monotonic, Now};
-pub use consensus::{Consensus, check_retries, request_timeout_ms};
+pub use consensus::{
+    BackupNotice, BackupPeers, Consensus, UploadRequest, check_retries, request_timeout_ms,
+};
 pub use effect::{
     Committed, DefragStep, Effect, LeaseRemaining, NotDone, ReadId, Renewal, Status, Task,
 };

@@ -120,6 +120,8 @@ pub struct Conditions {
     pub uploaded: Option<u64>,
     /// The first entry that this member could still upload; 0 without a backup.
     pub backlog_start: u64,
+    /// What the writer of its backup has last published.
+    pub backup_notice: crate::BackupNotice,
 }
 
 /// What decides how much disk space a member needs beside its values.
@@ -465,7 +467,7 @@ impl Member {
         }
         let has_ticked = std::mem::take(&mut self.has_ticked);
         if has_ticked && let Some(uploaded) = conditions.uploaded {
-            self.consensus.share_backed_up(uploaded, out);
+            self.consensus.share_backed_up(now, uploaded, conditions.backup_notice, out);
             self.maybe_release_backup_log(conditions, out);
         }
         if has_ticked && !self.schedule.end_tick(self.settings.tick_ms) {

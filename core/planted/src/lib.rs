@@ -382,6 +382,8 @@ bugs! {
     UsesReplacedKey,
     /// A leader compares the backup with its log before it has applied all committed entries.
     ComparesBackupWhileBehind,
+    /// A leader that lacks the next entries of the backup asks no other member to upload them.
+    NewLeaderLeavesGap,
     /// The status counts on a full copy although the log after it has a gap.
     IgnoresGapInBackup,
     /// Expiry deletes the last full copy before the retention period.

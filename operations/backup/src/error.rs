@@ -207,6 +207,9 @@ pub enum BackupError {
     /// The log of the backup gets a gap.
     #[error("entries were removed from the log before they were uploaded")]
     Behind,
+    /// The leader lacks the next entries of the backup (BACKUP-22).
+    #[error("waiting for another member to upload entries that this member lacks")]
+    AwaitsUpload,
     /// The named job has made no progress for this number of seconds.
     #[error("{0} has made no progress for {1} s: check the object store and the member's disk")]
     Stalled(&'static str, u64),

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_member::BackupPeers;
 use quorate_store::{Ancestry, ClusterTime, MemberChange, TimelineId};
 
 use crate::backlog::Backlog;
@@ -130,6 +131,8 @@ pub struct MemberView {
     pub location_use: LocationUse,
     /// See [`quorate_member::Consensus::backed_up`].
     pub backed_up: u64,
+    /// What the other members have said about the backup.
+    pub peers: BackupPeers,
     /// The positions of the applied entries in its write-ahead log.
     pub backlog: Arc<Backlog>,
 }

@@ -28,6 +28,7 @@ mod catalog;
 mod clocks;
 mod config;
 mod copy;
+mod delegation;
 mod end_marker;
 mod error;
 mod expiry;

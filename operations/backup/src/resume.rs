@@ -4,7 +4,8 @@
 //! compares the last upload with the member's own log, which has three outcomes:
 //!
 //! - The member has the same entry: the log continues after it.
-//! - The member no longer has that entry: the log starts anew, after a gap, with a new full copy.
+//! - The member lacks that entry: unless another member continues the log (`delegation`), it starts
+//!   anew, after a gap, with a new full copy.
 //! - The entry differs, or its epoch is not the member's: the cluster has lost writes, or a copy of
 //!   it has run. It must not mix its writes with those in the folder (BACKUP-4). So it
 //!   finds the last upload that both have, and the cluster begins a new timeline there.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_member::BackupNotice;
 use quorate_store::UnixMs;
 
 use crate::gaps::Gap;
@@ -31,6 +32,8 @@ pub struct Progress {
     /// See [`WriterStatus::invalid_object`].
     pub(crate) invalid_object: Option<String>,
     pub(crate) sizes: Sizes,
+    /// What a leader passes on to the other members.
+    pub notice: BackupNotice,
 }
 
 /// An upload of all entries that were applied when it began.

@@ -21,6 +21,7 @@ use crate::log::{LogEntries, Trailer};
 use crate::resume::Tail;
 
 mod clocks;
+mod delegation;
 mod encodings;
 mod end_markers;
 mod gaps;

@@ -15,6 +15,7 @@ use quorate_store::{MemberChange, Timeline, TimelineId, UnixMs};
 
 use crate::catalog::{LogChunk, UploadEnd};
 use crate::config::WriterConfig;
+use crate::delegation::Delegation;
 use crate::end_marker::EndMarkers;
 use crate::error::BackupError;
 use crate::gaps::{Coverage, missing_entries};
@@ -60,6 +61,7 @@ pub(crate) struct Uploader {
     /// The last upload, if the last check has not found it.
     pub(crate) unlisted: Option<Point>,
     pub(crate) heartbeat: Heartbeat,
+    pub(crate) delegation: Delegation,
     /// Whether the last check has shown that the folder has this cluster's log.
     has_passed_check: bool,
     next_check: Duration,
@@ -123,6 +125,20 @@ impl Uploader {
     /// Makes the next round start from scratch.
     pub(crate) fn forget_position(&mut self) {
         self.position = None;
+    }
+
+    /// Whether the leader asks this member for entries that it has, and has not uploaded yet
+    /// (BACKUP-22).
+    pub(crate) fn can_help_leader(&self, member: &MemberView) -> bool {
+        let Some(index) = member.peers.upload_request else { return false };
+        let is_done = self.last_upload.is_some_and(|upload| upload.point.index > index);
+        member.role == MemberRole::Follower && !is_done && member.backlog.get(index).is_some()
+    }
+
+    /// Shows that the cluster still runs, while it waits for an upload (FOLDER-4).
+    pub(crate) async fn write_heartbeat(&mut self, session: &mut Session<impl Host>) {
+        let folder = self.folder_state();
+        self.heartbeat.before_chunk(session, folder).await;
     }
 
     /// Whether the next upload must wait for a check.
@@ -189,20 +205,11 @@ impl Uploader {
         if self.has_left_timeline(member) {
             return Ok(None);
         }
-        let end = match resumption {
-            Resumption::After(end) => end,
-            Resumption::NewLog => start_of_new_log(member),
-            Resumption::Gap { corrupt_index } => {
-                if let Some(index) = corrupt_index {
-                    self.note_damage(index, member.applied.time);
-                }
-                let after_revision = tail.catalog.log.last().map(|chunk| chunk.end.revision);
-                tracing::warn!(after_revision, "cannot resume backup log: taking a full copy");
-                self.damaged_index = member.applied.index;
-                start_of_new_log(member)
-            }
-            Resumption::Fork(index) => return Ok(Some(index)),
-        };
+        if let Resumption::Fork(index) = resumption {
+            return Ok(Some(index));
+        }
+        let end = self.choose_start(&tail, resumption, member)?;
+        self.delegation = Delegation::default();
         self.next_check = member.now + self.config.check_pause(member.now - began);
         self.quick_check = None;
         if let Some(interval) = self.config.quick_check_interval
@@ -323,6 +330,9 @@ impl Uploader {
         let record = timelines.get(id).and_then(|folder| folder.record.as_ref());
         self.heartbeat.note_record(record, session.member.now);
         let Some(folder) = timelines.get(id) else {
+            if session.member.role != MemberRole::Leader {
+                return Err(BackupError::NotLeader);
+            }
             if self.config.is_directory {
                 if !session.member.location_use.may_create(id, timelines) {
                     return Err(BackupError::NoFolder(id));
@@ -361,6 +371,34 @@ impl Uploader {
         }
         self.note_upload(upload);
         Ok(())
+    }
+
+    /// The state after which the next upload begins, in a folder without a fork.
+    fn choose_start(
+        &mut self,
+        tail: &Tail,
+        resumption: Resumption,
+        member: &MemberView,
+    ) -> Result<Point, BackupError> {
+        if let Resumption::After(end) = resumption {
+            return Ok(end);
+        }
+        // Only a leader takes the full copy that a new log needs.
+        if member.role != MemberRole::Leader {
+            return Err(BackupError::NotLeader);
+        }
+        if let Resumption::Gap { corrupt_index } = resumption {
+            let last = tail.catalog.log.last().expect("a gap follows a chunk").end;
+            if let Some(index) = corrupt_index {
+                self.note_damage(index, member.applied.time);
+            } else if self.delegation.advance(last.index, member, &self.config) {
+                return Err(BackupError::AwaitsUpload);
+            }
+            let after_revision = last.revision;
+            tracing::warn!(after_revision, "cannot resume backup log: taking a full copy");
+            self.damaged_index = member.applied.index;
+        }
+        Ok(start_of_new_log(member))
     }
 
     /// Continues the log after `end`.

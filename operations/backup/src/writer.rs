@@ -1,7 +1,8 @@
 //! The loop that writes a backup. The server and the simulator both run it.
 //!
 //! Every member runs [`write_backup`]. A follower's writer only checks that it could take over
-//! (`takeover`). The leader's runs one *round* per second:
+//! (`takeover`), unless the leader asks it to upload (`delegation`). The leader's runs one *round*
+//! per second:
 //!
 //! 1. If it has just become the leader, after a failure, and from time to time, it checks the
 //!    repository: whether it may write there (`timelines`), where the log in its folder ends, and
@@ -31,6 +32,7 @@
 use std::time::Duration;
 
 use crate::config::WriterConfig;
+use crate::delegation::Delegation;
 use crate::error::BackupError;
 use crate::gaps::GapTracker;
 use crate::host::{Event, Host, LocationUse, MemberRole, Work};
@@ -97,6 +99,8 @@ impl<H: Host> BackupWriter<H> {
                 self.uploader.forget_position();
             } else if self.is_stopping {
                 return self.session.host.publish(&self.session.progress).await;
+            } else if self.uploader.can_help_leader(member) {
+                self.help_leader().await;
             } else {
                 self.follow().await;
             }
@@ -171,6 +175,8 @@ impl<H: Host> BackupWriter<H> {
         progress.error = error.unwrap_or_default();
         // Other leaders may cause gaps.
         self.gaps = GapTracker::default();
+        self.uploader.delegation = Delegation::default();
+        progress.notice.upload_request = None;
         progress.gap = None;
         progress.confirmation = Confirmation::Follower;
         progress.other_timeline = None;
@@ -184,6 +190,16 @@ impl<H: Host> BackupWriter<H> {
         self.session.progress.busy_since = None;
     }
 
+    /// Uploads the entries that the leader lacks (BACKUP-22).
+    async fn help_leader(&mut self) {
+        match self.upload().await {
+            Ok(()) => tracing::info!("backed up entries that the leader lacks"),
+            Err(error) => tracing::warn!(%error, "could not back up entries that the leader lacks"),
+        }
+        self.uploader.forget_position();
+        self.next_round = self.session.member.now + self.config.upload_interval;
+    }
+
     /// Runs one round.
     async fn lead(&mut self) {
         let Session { member, progress, .. } = &mut self.session;
@@ -194,7 +210,11 @@ impl<H: Host> BackupWriter<H> {
         self.takeover = TakeoverCheck::new(self.config);
         self.uploader.check_quickly(&mut self.session).await;
         let mut result = self.upload().await;
-        if result.is_ok() {
+        self.session.progress.notice.upload_request = self.uploader.delegation.request;
+        let awaits_upload = matches!(result, Err(BackupError::AwaitsUpload));
+        if awaits_upload {
+            self.uploader.write_heartbeat(&mut self.session).await;
+        } else if result.is_ok() {
             result = self.update_gaps().await;
         }
         // A changed key file stops nothing, so that putting the old key back is enough.
@@ -204,6 +224,10 @@ impl<H: Host> BackupWriter<H> {
         let job = self.choose_job(result.is_err());
         if result.is_ok() {
             self.report_gaps();
+        }
+        // The wait is short, and part of a change of the leader. But it ends no earlier failure.
+        if awaits_upload && self.session.progress.error.is_empty() {
+            result = Ok(());
         }
         let unlisted = self.uploader.unlisted.map(BackupError::Unlisted);
         let error = result.and(key_check).err().or(unlisted).as_ref().map(BackupError::to_string);

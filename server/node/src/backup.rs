@@ -18,6 +18,7 @@ use quorate_backup::{
     Backlog, BackupError, Event, GapId, MemberRole, Progress, Verified, WriterStatus,
 };
 use quorate_backup_io::{Location, ReserveMemory, ScratchDisk};
+use quorate_member::BackupNotice;
 use quorate_proto::inspect::{BackupGap, BackupStatus};
 use quorate_store::Ancestry;
 
@@ -98,6 +99,10 @@ impl Backups {
     pub(crate) fn uploaded(&self) -> Option<u64> {
         self.base.process.config().backup.as_ref()?;
         Some(self.progress.lock().uploaded())
+    }
+
+    pub(crate) fn notice(&self) -> BackupNotice {
+        self.progress.lock().notice
     }
 
     /// What the cluster recognizes its own backup by.

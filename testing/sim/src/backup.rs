@@ -30,6 +30,6 @@ mod successors;
 mod task;
 mod world;
 
-pub use raft::backup_on_raft;
+pub use raft::{backup_on_raft, backup_with_new_leader};
 pub use run::backup;
 pub use stats::BackupStats;

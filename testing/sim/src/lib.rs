@@ -38,7 +38,7 @@ mod watchers;
 mod workload;
 mod world;
 
-pub use backup::{BackupStats, backup, backup_on_raft};
+pub use backup::{BackupStats, backup, backup_on_raft, backup_with_new_leader};
 pub use cluster::{
     ClusterPlan, ClusterStats, KeepAliveStats, OutageEnd, backup_outage, cluster,
     keep_alive_streams,

@@ -98,6 +98,7 @@ pub(crate) struct SimMember {
     pub(crate) backlog: Option<std::sync::Arc<Backlog>>,
     /// The last index that its backup writer has uploaded.
     pub(crate) uploaded: std::cell::Cell<u64>,
+    pub(crate) backup_notice: std::cell::Cell<quorate_member::BackupNotice>,
     member: Member,
     /// `None` during its turn.
     driver: Option<Box<Driver>>,

@@ -5,7 +5,7 @@ use std::fmt;
 use clap::ValueEnum;
 use quorate_planted::Bug;
 
-use crate::backup::{backup, backup_on_raft};
+use crate::backup::{backup, backup_on_raft, backup_with_new_leader};
 use crate::cluster::{
     ClusterPlan, defrag, failure_during_transfer, keep_alive_streams, lasting_faults,
     rolling_upgrade,
@@ -99,6 +99,7 @@ impl Scenario {
             Self::Defrag => defrag(seed, trace).1.tally,
             Self::Upgrades => rolling_upgrade(seed, trace).1.tally,
             Self::Sweep => sweep_case(seed, trace),
+            Self::Backup if seed % 32 == 30 => backup_with_new_leader(seed, trace).tally,
             Self::Backup if seed % 8 == 2 => backup_on_raft(seed, trace).tally,
             Self::Backup => backup(seed, trace).tally,
         };
@@ -283,6 +284,7 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::IgnoresWritesOfReplacedTimeline => (Backup, 9600112),
         Bug::RescueReadsLatestBackup => (TwoClusters, 810000398),
         Bug::ComparesBackupWhileBehind => (Backup, 8),
+        Bug::NewLeaderLeavesGap => (Backup, 30),
         Bug::IgnoresGapInBackup => (Backup, 810000749),
         Bug::WaitsForHungCopy => (Backup, 5290),
         Bug::ExpiresOnlyAfterCopy => (Backup, 1423),

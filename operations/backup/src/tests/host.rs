@@ -53,6 +53,7 @@ impl TestHost {
             ancestry: source.ancestry(timeline),
             location_use: LocationUse::None,
             backed_up: 0,
+            peers: Default::default(),
             backlog: Arc::new(backlog),
         };
         Self {

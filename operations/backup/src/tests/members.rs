@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_member::BackupPeers;
 use quorate_store::Replaced;
 use quorate_store::command::FIRST_FORMAT;
 
@@ -21,6 +22,7 @@ pub(super) struct Process {
     pub(super) format: u8,
     pub(super) location_use: LocationUse,
     pub(super) backed_up: u64,
+    pub(super) peers: BackupPeers,
     /// Its log lacks the entries before this one.
     pub(super) first_index: usize,
 }
@@ -38,6 +40,7 @@ pub(super) fn leader() -> Process {
         format: FIRST_FORMAT,
         location_use: LocationUse::None,
         backed_up: 0,
+        peers: BackupPeers::default(),
         first_index: 2,
     }
 }
@@ -78,6 +81,7 @@ impl Process {
         host.member.role = self.role;
         host.member.location_use = self.location_use;
         host.member.backed_up = self.backed_up;
+        host.member.peers = self.peers;
         host.has_lost_quorum = self.has_lost_quorum;
         host.is_read_only = self.is_read_only;
         host.refusal = self.refusal;

@@ -150,6 +150,12 @@ impl Host for NodeHost<'_> {
         let format = state_machine.format();
         // `role` locks the state again (LOCKS-1).
         drop(state_machine);
+        // Together, because the leader sends its location before its index.
+        let (backed_up, peers) = backups
+            .base
+            .cluster
+            .member
+            .with(|member| (member.consensus().backed_up(), member.consensus().backup_peers()));
         MemberView {
             now,
             // Read after the state, so that a quarantine of that state is not missed.
@@ -162,7 +168,8 @@ impl Host for NodeHost<'_> {
             cluster_id: backups.base.process.cluster_id(),
             ancestry,
             location_use: self.location_use,
-            backed_up: backups.base.cluster.member.with(|member| member.consensus().backed_up()),
+            backed_up,
+            peers,
             backlog: backups.backlog.clone(),
         }
     }

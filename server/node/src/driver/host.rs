@@ -112,6 +112,10 @@ impl Host for Server<'_> {
         self.parts.backups.uploaded()
     }
 
+    fn backup_notice(&self) -> quorate_member::BackupNotice {
+        self.parts.backups.notice()
+    }
+
     fn backlog_start(&self) -> u64 {
         self.parts.backups.backlog.first_index()
     }

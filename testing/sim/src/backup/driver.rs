@@ -8,7 +8,7 @@ use quorate_backup::{
     Repository, Request, StoreResult,
 };
 use quorate_member::transfer::Sending;
-use quorate_member::{HoldPurpose, StateMachine};
+use quorate_member::{BackupPeers, HoldPurpose, StateMachine};
 use quorate_store::command::{FIRST_FORMAT, FORMAT};
 use quorate_store::{Requester, TimelineId, Values};
 
@@ -94,6 +94,7 @@ impl BackupWorld {
 
     pub(super) fn view(&mut self, id: usize) -> MemberView {
         let backlog = self.backlog(id);
+        let peers = self.peers(id);
         let real = self.raft.as_mut().map(|cluster| &*cluster.running(member_id(id)));
         let member = &self.members[id];
         let history = &self.histories[member.cluster];
@@ -112,7 +113,24 @@ impl BackupWorld {
             ancestry: history.ancestry(state_machine),
             location_use: member.location_use,
             backed_up: real.map_or(history.backed_up, |real| real.consensus().backed_up()),
+            peers: real.map_or(peers, |real| real.consensus().backup_peers()),
             backlog,
+        }
+    }
+
+    /// What a member hears from the others, in a run without Raft.
+    fn peers(&self, id: usize) -> BackupPeers {
+        let cluster = self.members[id].cluster;
+        let leader = self.histories[cluster].leader;
+        let mut followers: Vec<_> = (0..self.members.len()).collect();
+        followers.retain(|other| self.members[*other].cluster == cluster && *other != leader);
+        let notice = self.members.get(leader).map(|leader| leader.process.progress.notice);
+        let mut request = notice.and_then(|notice| notice.upload_request);
+        request.take_if(|request| followers.iter().cycle().nth(request.attempt) != Some(&id));
+        BackupPeers {
+            voters: followers.len(),
+            leader_location: None,
+            upload_request: request.map(|request| request.index),
         }
     }
 
@@ -129,6 +147,7 @@ impl BackupWorld {
     pub(super) fn publish(&mut self, id: usize, progress: Progress) {
         if let Some(real) = self.real(id) {
             real.uploaded.set(progress.uploaded());
+            real.backup_notice.set(progress.notice);
         }
         let cluster = self.members[id].cluster;
         let history = &mut self.histories[cluster];

@@ -49,14 +49,37 @@ pub fn backup_on_raft(seed: u64, trace: Trace) -> BackupStats {
     if world.rng.one_in(2) {
         world.hang_copy_on_raft();
     }
-    // Only jobs that hang keep their holds.
-    for member in &mut world.members {
-        member.process.jobs.retain(|(at, ..)| *at == u64::MAX);
-    }
-    let (mut stats, cluster) = (world.final_stats(), world.raft.take());
-    stats.tally.ms = 0;
-    stats.tally += cluster.expect("it was set").finish().tally;
-    stats
+    world.finish_raft()
+}
+
+/// A new member receives its state and becomes the leader, while the backup lacks earlier entries.
+/// The previous leader is lost.
+///
+/// # Panics
+/// If the backup gets a gap (BACKUP-22).
+pub fn backup_with_new_leader(seed: u64, trace: Trace) -> BackupStats {
+    let mut plan = ClusterPlan::draw(seed).quiet();
+    plan.faults_ms = 0;
+    plan.sizes.backlog_entries = Some(usize::MAX);
+    let mut world = BackupWorld::for_raft(seed, trace.clone());
+    world.bucket.borrow_mut().faults = StoreFaults::default();
+    // Expiry would hide a gap.
+    world.plan.writer.retention = None;
+    world.raft = Some(Cluster::new(plan, trace));
+    // The writers do not run during these calls.
+    world.act_on_cluster(Cluster::write_some_keys);
+    world.await_backup();
+    let uploaded_index = world.histories[0].last_index();
+    world.act_on_cluster(Cluster::write_some_keys);
+    world.act_on_cluster(Cluster::replace_leader_by_newcomer);
+    let leader = world.histories[0].leader;
+    assert!(world.view(leader).backlog.first_index() > uploaded_index, "it has received a state");
+
+    world.await_backup();
+    let periods = world.repository().catalog().expect("no faults").periods();
+    assert_eq!(periods.len(), 1, "BACKUP-22: {periods:?}");
+    world.audit(3);
+    world.finish_raft()
 }
 
 /// The id of the member at a position of [`BackupWorld::members`].
@@ -84,6 +107,22 @@ impl BackupWorld {
         world.members.clear();
         world.histories[0].entries.clear();
         world
+    }
+
+    fn finish_raft(mut self) -> BackupStats {
+        // Only jobs that hang keep their holds.
+        for member in &mut self.members {
+            member.process.jobs.retain(|(at, ..)| *at == u64::MAX);
+        }
+        let mut stats = self.final_stats();
+        stats.tally.ms = 0;
+        stats.tally += self.raft.expect("the run has Raft").finish().tally;
+        stats
+    }
+
+    fn act_on_cluster(&mut self, action: fn(&mut Cluster)) {
+        action(self.raft.as_mut().expect("the run has Raft"));
+        self.step_cluster();
     }
 
     /// Takes one step of the cluster, and follows it.

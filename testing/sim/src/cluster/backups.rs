@@ -1,11 +1,14 @@
 //! What the backup of a simulated cluster needs from it. `crate::backup::raft` runs the writers.
 
-use quorate_store::command::{Operation, RequestId};
-use quorate_store::{MemberChange, Requester};
+use quorate_member::Input;
+use quorate_store::command::{Blob, Operation, RequestId};
+use quorate_store::{MemberChange, Requester, Role};
 
+use super::transfers::NEWCOMER;
 use super::{Cluster, ClusterStats};
 use crate::ledger::Ledger;
 use crate::node::{ReadKey, SimNode};
+use crate::workload;
 
 /// A request after which a member has applied all entries that were committed before.
 #[derive(Clone, Debug)]
@@ -79,6 +82,32 @@ impl Cluster {
             Ticket::Write(id) if self.requests.is_pending(&id) => None,
             Ticket::Write(id) => Some(self.requests.acknowledged_index(&id).is_some()),
         }
+    }
+
+    pub(crate) fn write_some_keys(&mut self) {
+        for _ in 0..1 + self.rng.below(10) {
+            let key = format!("key/{}", self.rng.below(20));
+            self.execute(&Operation::Put(workload::put(key, Blob::new(vec![7; 100].into()))));
+        }
+    }
+
+    /// Adds a voter, transfers leadership to it, and kills the previous leader.
+    pub(crate) fn replace_leader_by_newcomer(&mut self) {
+        // The cluster refuses new members until it has been healthy for a while.
+        self.rest_for(6_000);
+        let leader = self.await_leader();
+        self.add_member(leader, NEWCOMER, Role::Voter);
+        self.wait("a state", |cluster| cluster.applied(NEWCOMER) > Some(0));
+        for _ in 0..100 {
+            let leader = self.await_leader();
+            if leader == NEWCOMER {
+                break;
+            }
+            self.input(leader, Input::Transfer { member: NEWCOMER });
+            self.rest_for(300);
+        }
+        assert_eq!(self.leader(), Some(NEWCOMER), "it takes over");
+        self.crash_until(leader, u64::MAX);
     }
 
     /// Checks that the cluster comes to rest (P10), and ends the run.

@@ -121,6 +121,7 @@ impl Site {
             ancestry: ancestry.clone(),
             location_use: LocationUse::None,
             backed_up: 0,
+            peers: Default::default(),
             backlog: backlog(&values, state_machine.applied().0).into(),
         };
         let config = WriterConfig { object_bytes: 2_048, ..WriterConfig::default() };

@@ -163,6 +163,10 @@ impl Host for SimHost<'_> {
         self.member.backlog.as_ref().map(|_| self.member.uploaded.get())
     }
 
+    fn backup_notice(&self) -> quorate_member::BackupNotice {
+        self.member.backup_notice.get()
+    }
+
     fn backlog_start(&self) -> u64 {
         self.member.backlog.as_ref().map_or(0, |backlog| backlog.first_index())
     }

@@ -181,6 +181,7 @@ impl SimMember {
             values,
             backlog,
             uploaded: 0.into(),
+            backup_notice: Default::default(),
             member: local_member,
             driver: Some(Box::new(driver)),
             now,

@@ -1,6 +1,8 @@
 //! Backups against a simulated object store.
 
-use quorate_sim::{BackupStats, OutageEnd, Trace, backup, backup_on_raft, backup_outage};
+use quorate_sim::{
+    BackupStats, OutageEnd, Trace, backup, backup_on_raft, backup_outage, backup_with_new_leader,
+};
 
 /// BACKUP-4, BACKUP-5, BACKUP-6, BACKUP-7, BACKUP-8, BACKUP-9, BACKUP-10, BACKUP-11
 #[test]
@@ -50,6 +52,14 @@ fn the_backup_of_a_cluster_with_faults_is_restored() {
     let runs: Vec<_> = runs.collect();
     assert!(runs.iter().all(|run| run.revision_restores > 0));
     assert!(runs.iter().any(|run| run.replaced_copies > 0));
+}
+
+/// BACKUP-22
+#[test]
+fn a_leader_that_has_just_received_its_state_leaves_no_gap() {
+    for seed in 0..8 {
+        assert!(backup_with_new_leader(seed, Trace::Silent).revision_restores > 0);
+    }
 }
 
 /// MEMBER-4, MEMBER-5
