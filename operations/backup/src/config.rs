@@ -24,6 +24,8 @@ pub struct WriterConfig {
     pub retention: Option<Duration>,
     /// Whether the location is a directory, which the members may not share.
     pub is_directory: bool,
+    /// A hash of the location's URL, which members compare. Never 0.
+    pub location_hash: u64,
     /// This process has formed the cluster with the operator's permission, although the location
     /// may have the backup of another one.
     pub may_share_location: bool,
@@ -67,6 +69,7 @@ impl Default for WriterConfig {
             copy_interval: Duration::MAX,
             retention: None,
             is_directory: false,
+            location_hash: 1,
             may_share_location: false,
             upload_interval: Duration::from_secs(1),
             heartbeat_interval: HEARTBEAT_INTERVAL,

@@ -1,7 +1,7 @@
 //! Tells a new backup location from one whose volume is not mounted.
 //!
 //! Both are an empty or missing directory. So each member records in its data directory that its
-//! cluster uses the location: once it has seen the folder there, or has heard of an upload.
+//! cluster uses the location: once it has seen the folder there, or has heard of an upload to it.
 //!
 //! BACKUP-19: a member never creates a directory for a backup that it knows to exist. In an object
 //!     store, which cannot be unmounted, it begins anew and reports a gap.
@@ -12,13 +12,16 @@ use crate::host::{LocationUse, MemberView};
 use crate::timelines::Timelines;
 
 impl LocationUse {
-    /// What a member should record. `seen` is the timeline whose objects it has last found.
-    pub(crate) fn of(member: &MemberView, seen: Option<TimelineId>) -> Self {
+    /// What a member should record about the location with this hash. `seen` is the timeline whose
+    /// objects it has last found.
+    pub(crate) fn of(member: &MemberView, location: u64, seen: Option<TimelineId>) -> Self {
         let timeline = member.ancestry.timeline.as_ref().map(|timeline| timeline.id);
         if seen.is_some() && seen == timeline {
             return Self::Used(seen);
         }
-        if member.location_use == Self::None && member.backed_up > 0 {
+        // The leader may still use the previous location. An earlier build does not say which.
+        let is_leaders = member.peers.leader_location.is_none_or(|hash| hash == location);
+        if member.location_use == Self::None && member.backed_up > 0 && is_leaders {
             return Self::Used(None);
         }
         member.location_use

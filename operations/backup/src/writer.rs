@@ -148,7 +148,9 @@ impl<H: Host> BackupWriter<H> {
     async fn record_use(&mut self) {
         let member = &self.session.member;
         let seen = self.takeover.seen_timeline.or(self.uploader.seen_timeline);
-        let location_use = LocationUse::of(member, seen);
+        let location_use = LocationUse::of(member, self.config.location_hash, seen);
+        let is_used = matches!(location_use, LocationUse::Used(_));
+        self.session.progress.notice.location = if is_used { self.config.location_hash } else { 0 };
         let is_retry = self.record_failure.as_ref().is_some_and(|(_, at)| member.now >= *at);
         if location_use != member.location_use || is_retry {
             let result = self.session.call(async |host| host.record_use(location_use).await).await;

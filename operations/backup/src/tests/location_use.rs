@@ -47,6 +47,24 @@ fn a_member_with_a_new_location_begins_there_although_its_leader_has_used_the_ol
 }
 
 #[test]
+fn a_new_member_expects_a_backup_only_in_the_location_of_its_leader() {
+    let mut first_leader = leader();
+    first_leader.round(&one_write(), &mut cluster(1));
+    let hash = first_leader.writer.progress().notice.location;
+    for (leader_location, is_new_location) in [(hash, false), (hash + 1, true)] {
+        let mut process = follower();
+        process.backed_up = 2;
+        process.peers.leader_location = Some(leader_location);
+        let empty = one_write();
+        process.round(&empty, &mut cluster(1));
+        process.role = MemberRole::Leader;
+        let error = process.round(&empty, &mut cluster(1));
+        assert_eq!(error.is_empty(), is_new_location, "{error}");
+        assert_eq!(process.gap(), None);
+    }
+}
+
+#[test]
 fn an_object_store_that_was_emptied_during_a_restart_is_written_again_and_has_a_gap() {
     let source = one_write();
     let mut process = leader().with_object_store();

@@ -9,6 +9,7 @@ use std::path::Path;
 
 use quorate_backup::{BackupError, LocationUse};
 use quorate_backup_io::Location;
+use quorate_store::TimelineId;
 
 use crate::data_dir::BACKUP_LOCATIONS_FILE;
 
@@ -75,6 +76,11 @@ pub(super) fn record(
     replace(directory, &text).map_err(|error| BackupError::File(path, error))
 }
 
+/// The same number on all members that have the same URL; never 0.
+pub(super) fn hash(location: &Location) -> u64 {
+    TimelineId::derive(location.normalized_url().bytes().map(u64::from)).0
+}
+
 fn line(timeline: &str, location: &Location) -> String {
     format!("{timeline} {}\n", location.normalized_url())
 }
@@ -92,8 +98,6 @@ fn replace(directory: &Path, text: &str) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_store::TimelineId;
-
     use super::*;
 
     fn location(url: &str) -> Location {

@@ -73,6 +73,7 @@ impl BackupThread {
                 retention: config.retention,
                 is_directory,
                 quick_check_interval: (!is_directory).then_some(QUICK_CHECK_INTERVAL),
+                location_hash: locations::hash(&config.location),
                 may_share_location: config.may_share_location,
                 follower_interval: backups.base.process.config().heartbeat_interval,
                 seed: u64::from_le_bytes(quorate_os::random()),

@@ -93,6 +93,7 @@ fn draw_writer(rng: &mut Rng, round_ms: u64) -> WriterConfig {
         copy_interval: rounds(*rng.pick(&[3, 6, 12, 25])),
         retention: (!rng.one_in(5)).then(|| rounds(*rng.pick(&[0, 4, 10, 20, 40]))),
         is_directory: rng.one_in(2),
+        location_hash: 1,
         may_share_location: false,
         seed: 0,
         upload_interval: rounds(1),
