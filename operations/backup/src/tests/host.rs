@@ -58,7 +58,7 @@ impl TestHost {
         };
         Self {
             member,
-            location: source.location.clone(),
+            location: Repository(source.store.clone()),
             log: Commands(source.log.0.clone()),
             has_lost_quorum: false,
             is_read_only: false,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use quorate_backup::{
     Backlog, BackupError, BackupJob, CopyUpload, Event, MemberRole, MemberView, Point, Progress,
-    Repository, Request, StoreResult,
+    Repository, Request, StoreResult, write_backup,
 };
 use quorate_member::transfer::Sending;
 use quorate_member::{BackupPeers, HoldPurpose, StateMachine};
@@ -13,6 +13,7 @@ use quorate_store::command::{FIRST_FORMAT, FORMAT};
 use quorate_store::{Requester, TimelineId, Values};
 
 use super::history::MemberLog;
+use super::host::{SimHost, no_quorum};
 use super::member::{Confirmation, CopyJob, JobStage};
 use super::raft::member_id;
 use super::task::{Suspension, Task};
@@ -23,7 +24,11 @@ use crate::member::SimMember;
 impl BackupWorld {
     /// Continues the writer's thread of a member.
     pub(super) fn continue_writer(&mut self, id: usize) {
-        let mut writer = self.members[id].process.writer.take().expect("no thread is running");
+        let process = &mut self.members[id].process;
+        let config = process.config;
+        let mut writer = process.writer.take().unwrap_or_else(|| {
+            Task::new(async move |link| write_backup(config, SimHost { link }).await)
+        });
         let Some(at) = self.continue_task(id, &mut writer) else {
             return self.restart(id);
         };
@@ -36,7 +41,7 @@ impl BackupWorld {
     }
 
     /// Runs a thread of a member, and returns when it continues; `None` if it has ended.
-    fn continue_task(&mut self, id: usize, task: &mut Task<Self>) -> Option<u64> {
+    fn continue_task(&mut self, id: usize, task: &mut Task) -> Option<u64> {
         self.running_member = id;
         loop {
             match task.resume()? {
@@ -295,8 +300,4 @@ impl BackupWorld {
         process.notify(Event::CopyEnded(job.clone(), result), self.now);
         None
     }
-}
-
-pub(super) fn no_quorum() -> BackupError {
-    BackupError::Member("no quorum".into())
 }

@@ -9,14 +9,13 @@ use quorate_backup::{
 };
 use quorate_store::{MemberChange, TimelineId};
 
-use super::driver::no_quorum;
 use super::member::{Confirmation, JobStage};
 use super::task::{Link, Task};
 use super::world::BackupWorld;
 use crate::cluster::Barrier;
 
 pub(super) struct SimHost {
-    pub(super) link: Rc<Link<BackupWorld>>,
+    pub(super) link: Rc<Link>,
 }
 
 impl SimHost {
@@ -25,7 +24,7 @@ impl SimHost {
         &self,
         function: impl FnOnce(&mut BackupWorld, usize) -> T + 'static,
     ) -> T {
-        self.link.call(|world| function(world, world.running_member)).await
+        self.link.call(|world: &mut BackupWorld| function(world, world.running_member)).await
     }
 
     /// Lets the time pass that a message is in transit.
@@ -147,4 +146,8 @@ impl Host for SimHost {
         self.link.sleep_until(until.await).await;
         self.call(|world, id| world.members[id].process.wake()).await
     }
+}
+
+pub(super) fn no_quorum() -> BackupError {
+    BackupError::Member("no quorum".into())
 }

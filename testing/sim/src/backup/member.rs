@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use quorate_backup::{
     Backlog, BackupError, BackupJob, CopyUpload, Event, KeyFile, LocationUse, MemberRole, Progress,
-    WriterConfig, WriterStatus, write_backup,
+    WriterConfig, WriterStatus,
 };
 use quorate_member::transfer::Sending;
 use quorate_member::{Purged, StateMachine};
@@ -17,10 +17,8 @@ use quorate_store::{TimelineId, UnixMs};
 
 use super::bucket::{BucketClient, Sender};
 use super::history::{EPOCH_MS, FIRST_INDEX, History};
-use super::host::SimHost;
 use super::plan::BackupPlan;
 use super::task::Task;
-use super::world::BackupWorld;
 use crate::cluster::Ticket;
 
 /// The content of each key file at the start of a run is 32 times this byte.
@@ -52,8 +50,9 @@ pub(super) struct BackupMember {
 
 /// What a member loses when it restarts.
 pub(super) struct Process {
-    /// `None` while it is being resumed.
-    pub(super) writer: Option<Task<BackupWorld>>,
+    pub(super) config: WriterConfig,
+    /// `None` before its start, and while it runs.
+    pub(super) writer: Option<Task>,
     /// When the writer continues.
     pub(super) wakes_at: u64,
     /// The writer has checked its key, and has not slept since.
@@ -84,7 +83,7 @@ pub(super) enum JobStage {
     /// Waits for the empty command of a full copy.
     Propose(Confirmation, TimelineId),
     Copy(Box<CopyJob>),
-    Expire(Task<BackupWorld>),
+    Expire(Task),
     Search(TimelineId),
 }
 
@@ -100,9 +99,9 @@ impl Process {
     pub(super) fn new(plan: &BackupPlan, now: u64, key: u8, seed: u64) -> Self {
         let key_file = KeyFile::new("key".into());
         key_file.secret(&read_key(key)).expect("the key is valid");
-        let config = WriterConfig { seed, ..plan.writer };
         Self {
-            writer: Some(Task::new(async move |link| write_backup(config, SimHost { link }).await)),
+            config: WriterConfig { seed, ..plan.writer },
+            writer: None,
             wakes_at: now,
             has_ended_round: false,
             progress: Progress::default(),
