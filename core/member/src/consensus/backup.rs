@@ -1,7 +1,7 @@
 //! The leader tells the other members how much of the log is in the continuous backup.
 //!
-//! Usually only the leader uploads, but any member may have to continue. Nothing here is replicated:
-//! a member that does not learn the index keeps more of its log than it needs to.
+//! Usually only the leader uploads, but any member may have to continue. The index is not
+//! replicated: a member that does not learn it keeps more of its log than it needs to.
 //!
 //! A leader that has just received its state lacks the entries before that. If the backup lacks
 //! some of them, too, it asks one voter at a time to upload them. Earlier builds drop that frame.
