@@ -6,12 +6,13 @@
 //!
 //! # Healing
 //!
-//! If a member responds, the cluster exists. The server sends it an [`Application`], and the member
-//! proposes `MemberChange::Join`. The leader checks that no live member has that name, and the
-//! store that the cluster has room. The server always gets a new member id: whatever it has voted
-//! for or acknowledged under an old one is lost with its old directory. If members of two clusters
-//! respond, the server waits, even if only one has a leader. A cluster to which no address in
-//! `--join` leads counts only if all founders respond, and those addresses have no member.
+//! If a member responds, the cluster exists. The server sends it an [`Application`]. The member
+//! checks who responds at the server's peer URLs, and proposes `MemberChange::Join`. The leader
+//! checks that no live member has that name, and the store that the cluster has room. The server
+//! always gets a new member id: whatever it has voted for or acknowledged under an old one is lost
+//! with its old directory. If members of two clusters respond, the server waits, even if only one
+//! has a leader. A cluster to which no address in `--join` leads counts only if all founders
+//! respond, and those addresses have no member.
 //!
 //! # Forming
 //!
@@ -36,6 +37,8 @@
 //! JOIN-3: a server replaces only a member of its name that has long been silent.
 //! JOIN-6: founders restore a backup only if that was allowed, and no cluster writes to it.
 //! JOIN-7: while a quorum of disks survives, the cluster returns to its size without an operator.
+//! JOIN-8: a server replaces a member only if the process that applies responds at the server's
+//!     peer URLs. It takes no free slot while another server of its name responds there.
 //!
 //! `consensus::membership` shrinks a cluster, and `consensus::stop` delays a stop. Source:
 //! docs/decisions/016-join.md.
@@ -48,7 +51,9 @@ mod reason;
 
 pub use self::forming::{AGREEMENT_FILE, Agreement, Forming, RestorePoint};
 pub use self::joiner::{Backup, BackupPolicy, Directory, JoinSettings, JoinStep, Joiner, Probe};
-pub use self::member::{consider, is_searching, member_status, note_status};
+pub use self::member::{
+    ApplicationStep, Responder, consider, is_searching, member_status, note_status,
+};
 pub use self::messages::{Application, ServerStatus, Standing, Verdict};
 pub use self::reason::WaitReason;
 

@@ -355,6 +355,8 @@ bugs! {
     RestoresBesideWriter,
     /// An empty server replaces a member of its name that is alive.
     DisplacesLiveMember,
+    /// A server replaces a member of its name without responding at the URL that it advertises.
+    CloneReplacesMember,
     /// A server that an operator has removed joins again by itself.
     ReadmitsRemovedName,
     /// A removed member moves its data aside to join another cluster.

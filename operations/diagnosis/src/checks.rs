@@ -7,6 +7,7 @@ mod exposure;
 pub(crate) mod member;
 mod membership;
 mod migration;
+mod namesakes;
 pub(crate) mod settings;
 pub(crate) mod timelines;
 pub(crate) mod voters;
@@ -34,6 +35,8 @@ pub(crate) fn run(cluster: &Cluster<'_>) -> Vec<Finding> {
     findings.extend(exposure::check(cluster));
     let unexplained = voters::check(cluster, &findings);
     findings.extend(unexplained);
+    // A namesake does not explain why a voter fails.
+    findings.extend(namesakes::check(cluster));
     findings[conflicts..].sort_by_key(|finding| Reverse(finding.severity));
     findings.retain(|finding| !is_from(cluster.skipped, finding));
     findings

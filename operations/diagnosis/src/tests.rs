@@ -5,8 +5,8 @@ use std::{env, fs};
 
 use quorate_proto::inspect::{
     AuditLogStatus, BackupStatus, Certificate, DialFailure, Finding, Health, LastWrite, Listener,
-    Member, MemberStatus, MembersResponse, Setting, SlowSyncs, VoterFault, VoterFaultKind,
-    WorkProblem,
+    Member, MemberStatus, MembersResponse, Namesake, Setting, SlowSyncs, VoterFault,
+    VoterFaultKind, WorkProblem,
 };
 use quorate_store::codec::Wire as _;
 use quorate_store::mirror::Mirror;
@@ -126,6 +126,18 @@ impl Site {
         self.report.health = None;
     }
 
+    /// Lets a member report a second m3.
+    fn add_namesake(&mut self, id: usize, responds_at_peer_urls: bool) {
+        self.status(id).namesakes.push(Namesake {
+            name: "m3".into(),
+            member_id: 3,
+            source_address: "10.0.0.9".into(),
+            peer_urls: vec!["https://10.0.0.3:2380".into()],
+            responds_at_peer_urls,
+            member_source_address: "10.0.0.7".into(),
+        });
+    }
+
     /// Raises an alarm for m2.
     fn raise(&mut self, kind: AlarmKind, by: AlarmBy) {
         let raised = [(Alarm { member: 2, kind }, by)].into();
@@ -210,6 +222,18 @@ const MEMBERS: &[Case] = &[
         site.report.size = 1;
         site.report.members.truncate(1);
         site.status(1).applicants = vec!["m2".into(), "m3".into()];
+    }),
+    ("a clone advertises the address of its original", |site| {
+        site.add_namesake(1, false);
+        site.add_namesake(2, false);
+    }),
+    ("only one member reaches a namesake at its address", |site| {
+        site.add_namesake(1, false);
+        site.add_namesake(2, true);
+    }),
+    ("a clone and its original ask for a free slot", |site| {
+        site.add_namesake(1, false);
+        site.status(1).namesakes[0].member_id = 0;
     }),
     ("a static cluster has a learner", |site| site.add_learner()),
     ("a learner has too small a quota", |site| {
@@ -414,7 +438,8 @@ fn each_fault_has_its_findings_and_no_others() {
 fn a_caller_without_a_login_sees_no_path_or_url() {
     for (name, change) in MEMBERS {
         let findings = findings_after(*change, Names::Hidden);
-        for Finding { action, .. } in findings {
+        for Finding { problem, action, .. } in findings {
+            assert!(!problem.contains("10.0.0."), "{name}: {problem}");
             assert!(!action.contains("/var/lib") && !action.contains("://"), "{name}: {action}");
         }
     }

@@ -7,14 +7,21 @@
 //!     numbers, and takes bounded memory.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use quorate_proto::inspect::{DialFailure, LastWrite};
+use quorate_net::RecentErrors;
+use quorate_proto::inspect::{DialFailure, LastWrite, Namesake};
+use quorate_store::MemberInfo;
 
 /// How long a record lasts. It exceeds the time that a dial may take.
 const RECORD_TTL: Duration = Duration::from_secs(10);
 /// Maximum number of members of other timelines, and of servers that ask to join.
 const MAX_OTHERS: usize = 16;
+/// Maximum number of peers whose source addresses are kept.
+const MAX_SOURCES: usize = 1_000;
+/// How long the refusal of one namesake is not logged again.
+const LOG_INTERVAL: Duration = Duration::from_secs(600);
 
 #[derive(Default)]
 pub(crate) struct Contacts {
@@ -24,6 +31,11 @@ pub(crate) struct Contacts {
     failures: BTreeMap<(u64, String), (DialFailure, Instant)>,
     /// When each server has last asked to join, by its name.
     applicants: BTreeMap<String, Instant>,
+    /// By name and source address.
+    namesakes: BTreeMap<(String, String), (Namesake, Instant)>,
+    logged_namesakes: RecentErrors<Namesake>,
+    /// The address of each peer's last admitted call, by member id.
+    sources: BTreeMap<u64, IpAddr>,
 }
 
 impl Contacts {
@@ -60,6 +72,40 @@ impl Contacts {
         self.applicants.keys().cloned().collect()
     }
 
+    /// Notes a refused server that has the name of another one. Returns whether to log that.
+    pub(crate) fn note_namesake(&mut self, now: Instant, namesake: &Namesake) -> bool {
+        self.expire(now);
+        let key = (namesake.name.clone(), namesake.source_address.clone());
+        if self.namesakes.len() < MAX_OTHERS || self.namesakes.contains_key(&key) {
+            self.namesakes.insert(key, (namesake.clone(), now));
+        }
+        self.logged_namesakes.is_new(namesake.clone(), LOG_INTERVAL, now)
+    }
+
+    /// Omits those whose name has changed hands: another member may have admitted them.
+    pub(crate) fn namesakes(&mut self, now: Instant, members: &[MemberInfo]) -> Vec<Namesake> {
+        self.expire(now);
+        let mut namesakes = Vec::new();
+        for (namesake, _) in self.namesakes.values() {
+            let member = members.iter().find(|member| member.name == namesake.name);
+            if member.map_or(0, |member| member.id) == namesake.member_id {
+                let source = self.sources.get(&namesake.member_id);
+                let member_source_address = source.map_or_default(ToString::to_string);
+                namesakes.push(Namesake { member_source_address, ..namesake.clone() });
+            }
+        }
+        namesakes
+    }
+
+    /// Notes the address from which an admitted peer has called.
+    pub(crate) fn note_source(&mut self, peer: u64, address: IpAddr) {
+        // Removed members would stay forever. The others are noted again at their next call.
+        if self.sources.len() >= MAX_SOURCES {
+            self.sources.clear();
+        }
+        self.sources.insert(peer, address);
+    }
+
     /// Notes that a dial has succeeded.
     pub(crate) fn note_connected(&mut self, peer: u64) {
         self.others.remove(&peer);
@@ -83,6 +129,7 @@ impl Contacts {
         self.others.retain(|_, (_, at)| now < *at + RECORD_TTL);
         self.failures.retain(|_, (_, at)| now < *at + RECORD_TTL);
         self.applicants.retain(|_, at| now < *at + RECORD_TTL);
+        self.namesakes.retain(|_, (_, at)| now < *at + RECORD_TTL);
     }
 }
 
@@ -102,6 +149,19 @@ mod tests {
         assert_eq!(contacts.others(start + RECORD_TTL), [claim(0, 2)]);
         contacts.note_connected(0);
         assert_eq!(contacts.others(start + RECORD_TTL), []);
+    }
+
+    #[test]
+    fn a_namesake_is_reported_until_it_stops_applying_or_replaces_the_member() {
+        let mut contacts = Contacts::default();
+        let start = Instant::now();
+        let member = |id| [MemberInfo { id, name: "m3".to_owned(), ..MemberInfo::default() }];
+        let namesake = Namesake { name: "m3".to_owned(), member_id: 3, ..Namesake::default() };
+        assert!(contacts.note_namesake(start, &namesake));
+        assert!(!contacts.note_namesake(start, &namesake), "it is logged once");
+        assert_eq!(contacts.namesakes(start, &member(3)), [namesake]);
+        assert_eq!(contacts.namesakes(start, &member(4)), []);
+        assert_eq!(contacts.namesakes(start + RECORD_TTL, &member(3)), []);
     }
 
     #[test]

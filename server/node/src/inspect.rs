@@ -297,7 +297,9 @@ impl Inspector {
         let corrupt_keys = self.base.unrepaired.keys(store);
         // A new cluster gets its format with its first command.
         let data_format = if state_machine.is_new() { 0 } else { state_machine.format() };
+        let members = state_machine.members();
         drop(state_machine);
+        let namesakes = self.contacts.lock().namesakes(Instant::now(), &members);
         let applicants = self.contacts.lock().applicants(Instant::now());
         let memory = self.shortages().memory_use();
         let free_bytes = *self.disk_usage.free_bytes.lock();
@@ -341,6 +343,7 @@ impl Inspector {
             corrupt_keys,
             settings: self.settings(),
             applicants,
+            namesakes,
             data_dir: absolute(&config.data_dir).unwrap_or_default().display().to_string(),
             defrag: self.defrag_status(),
             audit_log: self.audit_log_status(),

@@ -4,11 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
+use futures_util::future::join_all;
 use quorate_member::StateMachine;
-use quorate_member::join::{self, Application, ServerStatus, Standing, Verdict};
+use quorate_member::join::{
+    self, Application, ApplicationStep, Responder, ServerStatus, Standing, Verdict,
+};
 use quorate_member::startup::Obstacle;
 use quorate_os::random;
-use quorate_proto::inspect::LastWrite;
+use quorate_proto::inspect::{LastWrite, Namesake};
 use quorate_proto::shell;
 use quorate_store::{MemberChange, MemberInfo, Operation, Refusal, Requester, Role};
 
@@ -16,9 +19,12 @@ use crate::base::Base;
 use crate::error::Unavailable;
 use crate::inbox::PeerInput;
 use crate::inspect::Inspector;
-use crate::peer::Admission;
+use crate::peer::{Admission, exchange_status, source_address};
 use crate::proposer::Proposer;
 use quorate_net::Url;
+
+/// Limits the connections that one application causes.
+const MAX_PROBED_URLS: usize = 8;
 
 /// Lists and changes the members.
 pub struct Members {
@@ -115,34 +121,87 @@ impl Members {
         if let Err(error) = self.proposer.reader.wait_for_read_index().await {
             return Verdict::Refused(error.to_string());
         }
-        // Each successful proposal changes the membership, so decide again until there is a
-        // verdict.
-        loop {
-            let decision = self
+        let mut responder = None;
+        let mut replaced = None;
+        let verdict = loop {
+            let step = self
                 .admission
-                .decide(|handshake, view| join::consider(handshake, view, application));
-            let operation = match decision.await.map(|verdict| with_command(verdict, application)) {
-                Ok(verdict @ (Verdict::Refused(_) | Verdict::Removed(_)))
-                    if !application.is_replica =>
-                {
-                    let contacts = &self.inspector.contacts;
-                    contacts.lock().note_applicant(Instant::now(), &application.name);
-                    return verdict;
+                .decide(|handshake, view| join::consider(handshake, view, application, responder));
+            match step.await {
+                ApplicationStep::Respond(verdict) => break with_command(verdict, application),
+                ApplicationStep::Probe { namesake } => {
+                    responder = Some(self.probe(application).await);
+                    replaced = namesake;
                 }
-                Ok(verdict) => return verdict,
-                Err(operation) => *operation,
-            };
-            let outcome = self.proposer.propose(&Requester::Member, operation).await;
-            match outcome.map(|outcome| outcome.result) {
-                Ok(Ok(_)) => tracing::info!(
-                    name = application.name,
-                    member_id = format!("{:x}", application.token),
-                    peer_urls = application.peer_urls.join(","),
-                    "accepted join request"
-                ),
-                Ok(Err(refusal)) => return Verdict::Refused(refusal.to_string()),
-                Err(error) => return Verdict::Refused(error.to_string()),
+                ApplicationStep::Propose(operation) => {
+                    if let Err(refusal) = self.propose_join(application, *operation).await {
+                        break refusal;
+                    }
+                }
             }
+        };
+        if let Verdict::Refused(reason) | Verdict::Removed(reason) = &verdict {
+            if !application.is_replica {
+                self.inspector.contacts.lock().note_applicant(Instant::now(), &application.name);
+            }
+            if replaced.is_some() || responder == Some(Responder::Namesake) {
+                self.report_namesake(application, replaced, responder, reason);
+            }
+        }
+        verdict
+    }
+
+    /// Finds out who responds at the peer URLs that an applicant advertises.
+    async fn probe(&self, application: &Application) -> Responder {
+        let ours = self.server_status(None).await;
+        let urls = application.peer_urls.iter().take(MAX_PROBED_URLS);
+        let responses = join_all(urls.map(|url| exchange_status(&self.base.tls, url, &ours))).await;
+        let responses: Vec<_> = responses.into_iter().flatten().collect();
+        Responder::of(application, &responses)
+    }
+
+    /// The error is the response to the applicant.
+    async fn propose_join(
+        &self,
+        application: &Application,
+        operation: Operation,
+    ) -> Result<(), Verdict> {
+        let outcome = self.proposer.propose(&Requester::Member, operation).await;
+        let outcome = outcome.map_err(|error| Verdict::Refused(error.to_string()))?;
+        outcome.result.map_err(|refusal| Verdict::Refused(refusal.to_string()))?;
+        tracing::info!(
+            name = application.name,
+            member_id = format!("{:x}", application.token),
+            peer_urls = application.peer_urls.join(","),
+            "accepted join request"
+        );
+        Ok(())
+    }
+
+    fn report_namesake(
+        &self,
+        application: &Application,
+        replaced: Option<u64>,
+        responder: Option<Responder>,
+        reason: &str,
+    ) {
+        let namesake = Namesake {
+            name: application.name.clone(),
+            member_id: replaced.unwrap_or(0),
+            source_address: source_address().map_or_default(|address| address.to_string()),
+            peer_urls: application.peer_urls.clone(),
+            responds_at_peer_urls: responder == Some(Responder::Applicant),
+            member_source_address: String::new(),
+        };
+        let is_new = self.inspector.contacts.lock().note_namesake(Instant::now(), &namesake);
+        if is_new {
+            tracing::warn!(
+                name = namesake.name,
+                from = namesake.source_address,
+                peer_urls = namesake.peer_urls.join(","),
+                response = reason,
+                "rejected join request: another server has the same name"
+            );
         }
     }
 

@@ -14,6 +14,7 @@ mod hello;
 mod peers;
 mod sockets;
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -27,10 +28,11 @@ use quorate_member::handshake::PROTOCOL;
 use crate::inbox::PeerInput;
 
 pub(crate) use admission::Admission;
+pub(crate) use connect::exchange_status;
 pub use connect::{EtcdMember, confirm_leader, is_etcd, report_stop};
 pub use hello::{
-    DATA, HAS_FILES, HAS_WRITES, LEADER, LINK, PROBE, PULL_STATE, STATE, has_other_protocol,
-    write_last_write, write_protocol, write_rescue_proof,
+    DATA, HAS_FILES, HAS_WRITES, LEADER, LINK, PROBE, PULL_STATE, STATE, STATUS,
+    has_other_protocol, write_last_write, write_protocol, write_rescue_proof,
 };
 pub use peers::Peers;
 pub use quorate_member::handshake::PeerRefusal;
@@ -40,6 +42,11 @@ pub(crate) use sockets::{Pipe, Sockets};
 /// set this header.
 pub fn is_upgrade(headers: &HeaderMap) -> bool {
     headers.get(UPGRADE).is_some_and(|protocol| protocol == PROTOCOL)
+}
+
+/// The address from which the request of this task has come.
+pub(crate) fn source_address() -> Option<IpAddr> {
+    quorate_net::CONNECTION.try_with(|connection| connection.address.ip().to_canonical()).ok()
 }
 
 /// Accepts a connection from another member, for [`LINK`], [`PROBE`], [`STATE`] or [`PULL_STATE`].
@@ -81,6 +88,9 @@ pub async fn accept(
     }
     let ours = result?;
     let theirs = theirs.expect("an invalid hello is refused");
+    if let Some(source) = source_address() {
+        peers.inspector.contacts.lock().note_source(theirs.member, source);
+    }
     let last_write = peers.inspector.last_write().await;
     let upgraded = hyper::upgrade::on(&mut request);
     let inbox = peers.base.inbox.clone();

@@ -211,6 +211,7 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::FormsInOnePhase => (Join, 79),
         Bug::RestoresBesideWriter => (Join, 9600112),
         Bug::DisplacesLiveMember => (Join, 20762),
+        Bug::CloneReplacesMember => (Join, 1),
         Bug::ReadmitsRemovedName => (Join, 320000338),
         Bug::FormsWithoutListening => (Join, 15),
         Bug::ForgetsServerWithData => (Join, 247),

@@ -122,6 +122,8 @@ pub struct Joiner {
     token: u64,
     /// The source of new tokens.
     seed: u64,
+    /// That of its last application.
+    nonce: u64,
     /// Peer URLs of the servers that it has met, and when.
     met: BTreeMap<String, Monotonic>,
     /// Peer URLs that the servers of the last round have met.
@@ -166,6 +168,7 @@ impl Joiner {
             directory,
             token,
             seed,
+            nonce: seed,
             met: BTreeMap::new(),
             hearsay: BTreeSet::new(),
             with_data: BTreeSet::new(),
@@ -193,6 +196,7 @@ impl Joiner {
                 Directory::Empty | Directory::Agreed(_) => Standing::Empty { token, size, forming },
                 Directory::Retired { .. } | Directory::Unidentified(_) => Standing::Retired,
             },
+            nonce: Some(self.nonce),
         }
     }
 
@@ -413,6 +417,8 @@ impl Joiner {
         let Some((url, cluster)) = next.map(|next| candidates.swap_remove(next)) else {
             return reason.map(JoinStep::Wait);
         };
+        // The time makes it differ from that of a copy of this process's memory.
+        self.nonce = hash([self.nonce, now.0].map(u64::to_le_bytes).as_flattened());
         let application = Application {
             cluster,
             token: self.token,
@@ -423,6 +429,7 @@ impl Joiner {
                 Directory::Unidentified(directory) => Some(Lineage::hash(directory)),
                 Directory::Empty | Directory::Agreed(_) | Directory::Retired { .. } => None,
             },
+            nonce: Some(self.nonce),
         };
         Some(JoinStep::Apply(url, application))
     }

@@ -7,6 +7,47 @@ use super::messages::{Application, ServerStatus, Standing, Verdict};
 use crate::Advice;
 use crate::handshake::{Handshake, Lineage, MemberView};
 
+/// What a member does next about an application.
+#[derive(Clone, Debug)]
+pub enum ApplicationStep {
+    /// Send this to the applicant.
+    Respond(Verdict),
+    /// Request the status at each of the applicant's peer URLs, and call [`consider`] again with
+    /// the [`Responder`].
+    Probe {
+        /// The member that the applicant would replace.
+        namesake: Option<u64>,
+    },
+    /// Propose this. Once it is applied, call [`consider`] again. If it fails, refuse.
+    Propose(Box<Operation>),
+}
+
+/// The server that responds at an applicant's peer URLs.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Responder {
+    /// The process that has sent the application.
+    Applicant,
+    /// Another process with the applicant's name.
+    Namesake,
+    /// No server with that name.
+    Nobody,
+}
+
+impl Responder {
+    /// Finds it in the `responses` to [`ApplicationStep::Probe`].
+    pub fn of(application: &Application, responses: &[ServerStatus]) -> Self {
+        let mut responder = Self::Nobody;
+        for status in responses.iter().filter(|status| status.name == application.name) {
+            let is_member = matches!(status.standing, Standing::Member { .. });
+            if !is_member && status.nonce == application.nonce {
+                return Self::Applicant;
+            }
+            responder = Self::Namesake;
+        }
+        responder
+    }
+}
+
 /// A member's status, for a request or for the response to `caller`.
 pub fn member_status(
     handshake: &Handshake,
@@ -31,6 +72,7 @@ pub fn member_status(
             has_leader: is_voter && view.consensus.status().leader.is_some(),
             has_removed_caller: caller.is_some_and(|id| membership.removed().contains(&id)),
         },
+        nonce: None,
     }
 }
 
@@ -70,22 +112,23 @@ pub fn note_status(
 }
 
 /// Decides about an application. The state must have been confirmed by a linearizable read.
-///
-/// # Errors
-/// A command to propose. Once it is applied, call this again; if it fails, refuse the application.
+/// `responder` is `None` before [`ApplicationStep::Probe`].
 pub fn consider(
     handshake: &Handshake,
     view: MemberView<'_>,
     application: &Application,
-) -> Result<Verdict, Box<Operation>> {
-    let Application { cluster, token, name, peer_urls, is_replica, former_directory } = application;
+    responder: Option<Responder>,
+) -> ApplicationStep {
+    use ApplicationStep::Respond;
+    let Application { cluster, token, name, peer_urls, is_replica, former_directory, nonce: _ } =
+        application;
     let membership = view.state_machine.membership();
     let admit = |member| {
         // The ids of directories are secrets of the members.
         let public =
             |member: &MemberInfo| MemberInfo { storage: Default::default(), ..member.clone() };
         let members = membership.members().values().map(public).collect();
-        Ok(Verdict::Admitted { member, members })
+        Respond(Verdict::Admitted { member, members })
     };
     // An empty directory may take only an id that has never had a vote or a directory.
     let is_unused =
@@ -94,12 +137,12 @@ pub fn consider(
         !member.has_started() && member.peer_urls.iter().any(|url| peer_urls.contains(url))
     };
     if *cluster != handshake.ids().0 {
-        return Ok(Verdict::Refused("the address now belongs to another cluster".to_owned()));
+        return Respond(Verdict::Refused("the address now belongs to another cluster".to_owned()));
     }
     match membership.members().get(token) {
         Some(member) if is_unused(member) => return admit(member.id),
         None if !membership.removed().contains(token) => {}
-        Some(_) | None => return Ok(Verdict::UsedToken),
+        Some(_) | None => return Respond(Verdict::UsedToken),
     }
     // The secret may have been copied from another cluster, whose data the server has (JOIN-2).
     let lineage = Lineage::of(membership.members().values());
@@ -109,7 +152,7 @@ pub fn consider(
     }
     if is_stranger {
         let reason = "none of its members has had this server's damaged data directory";
-        return Ok(Verdict::Refused(format!("{reason}. {}", Advice::Rescue)));
+        return Respond(Verdict::Refused(format!("{reason}. {}", Advice::Rescue)));
     }
     // An operator has added a member with this address.
     if let Some(added) = membership.members().values().filter(is_added).find(|one| is_unused(one)) {
@@ -117,14 +160,9 @@ pub fn consider(
     }
     // Checked here, too, so that a server that waits for days does not fill the log.
     let advice = match membership.check_join(name, *is_replica) {
-        Ok(_) => {
-            let name = name.clone();
-            let peer_urls = peer_urls.clone();
-            let change = MemberChange::Join { is_replica: *is_replica, name, peer_urls };
-            return Err(Box::new(Operation::Member { id: *token, change }));
-        }
+        Ok(namesake) => return check_address(application, namesake, responder),
         Err(refusal @ Refusal::NameRemoved) => {
-            return Ok(Verdict::Removed(format!(
+            return Respond(Verdict::Removed(format!(
                 "{refusal}. To add it again, raise the size with `quoratectl cluster resize`"
             )));
         }
@@ -139,7 +177,42 @@ pub fn consider(
         ),
         Err(refusal) => refusal.to_string(),
     };
-    Ok(Verdict::Refused(advice))
+    Respond(Verdict::Refused(advice))
+}
+
+/// JOIN-8: a clone has its original's settings, so it advertises an address that it does not have.
+fn check_address(
+    application: &Application,
+    namesake: Option<u64>,
+    responder: Option<Responder>,
+) -> ApplicationStep {
+    let Some(mut responder) = responder else {
+        return ApplicationStep::Probe { namesake };
+    };
+    if planted!(CloneReplacesMember) {
+        responder = Responder::Applicant;
+    }
+    let name = application.name.clone();
+    let peer_urls = application.peer_urls.clone();
+    let urls = peer_urls.join(",");
+    let cause = match responder {
+        Responder::Namesake => {
+            format!("another server named {name} responds at this server's peer URL {urls}")
+        }
+        // A server that replaces nobody need not be reachable, because it dials the members.
+        Responder::Nobody if namesake.is_some() => format!(
+            "it would replace the member {name}, but does not respond at its peer URL {urls}"
+        ),
+        Responder::Nobody | Responder::Applicant => {
+            let change = MemberChange::Join { is_replica: application.is_replica, name, peer_urls };
+            let operation = Operation::Member { id: application.token, change };
+            return ApplicationStep::Propose(Box::new(operation));
+        }
+    };
+    ApplicationStep::Respond(Verdict::Refused(format!(
+        "{cause}. If this machine is a clone, stop this server. Otherwise check DNS, the firewall \
+         and --initial-advertise-peer-urls"
+    )))
 }
 
 /// The id of a server, if it runs as a member of this cluster.

@@ -3,7 +3,7 @@
 //! Decoders ignore trailing bytes, so that later versions can add fields.
 
 use bytes::Bytes;
-use quorate_store::codec::{DecodeError, Read, Wire};
+use quorate_store::codec::{DecodeError, Encoding, Read, Wire};
 use quorate_store::{MemberInfo, wire};
 
 /// What a server says about itself, in a request and in its response.
@@ -17,6 +17,8 @@ pub struct ServerStatus {
     pub known_urls: Vec<String>,
     /// Whether it has data.
     pub standing: Standing,
+    /// The [`Application::nonce`] of its last application; `None` from a member.
+    pub nonce: Option<u64>,
 }
 
 /// Whether a server has data, and runs as a member.
@@ -63,6 +65,9 @@ pub struct Application {
     pub is_replica: bool,
     /// If it has data, but does not know of which cluster: a hash of its directory's id.
     pub former_directory: Option<u64>,
+    /// Identifies the process, which a token from a copied disk does not. `None` from builds that
+    /// have none in their status either.
+    pub nonce: Option<u64>,
 }
 
 /// The response to an [`Application`].
@@ -83,7 +88,22 @@ pub enum Verdict {
     Removed(String),
 }
 
-wire! { struct ServerStatus { name, peer_urls, known_urls, standing } }
+/// A last field that is omitted if it has no value, so that builds without it are understood.
+struct Trailing;
+
+impl Encoding<Option<u64>> for Trailing {
+    fn encode(value: &Option<u64>, out: &mut Vec<u8>) {
+        if let Some(value) = value {
+            value.encode(out);
+        }
+    }
+
+    fn decode(read: &mut Read) -> Result<Option<u64>, DecodeError> {
+        if read.is_empty() { Ok(None) } else { read.u64().map(Some) }
+    }
+}
+
+wire! { struct ServerStatus { name, peer_urls, known_urls, standing, nonce as Trailing } }
 wire! {
     enum Standing {
         0 => Empty { token, size, forming },
@@ -92,7 +112,11 @@ wire! {
     } else "standing of a server"
 }
 
-wire! { struct Application { cluster, token, name, peer_urls, is_replica, former_directory } }
+wire! {
+    struct Application {
+        cluster, token, name, peer_urls, is_replica, former_directory, nonce as Trailing,
+    }
+}
 wire! {
     enum Verdict {
         0 => Admitted { member, members },

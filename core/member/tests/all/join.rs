@@ -1,10 +1,12 @@
 //! The decisions of servers with `--join` in orders that the simulator rarely draws.
 
+use std::slice;
+
 use quorate_log::MemoryDisk;
 use quorate_member::Monotonic;
 use quorate_member::join::{
-    Agreement, BackupPolicy, Directory, JoinSettings, JoinStep, Joiner, Probe, ServerStatus,
-    Standing, WaitReason,
+    Agreement, BackupPolicy, Directory, JoinSettings, JoinStep, Joiner, Probe, Responder,
+    ServerStatus, Standing, WaitReason,
 };
 
 const ROUND_MS: u64 = 1_000;
@@ -258,4 +260,34 @@ fn an_empty_server_waits_while_two_clusters_have_had_a_leader_recently() {
     // The server may belong to the cluster that has lost its quorum.
     assert_eq!(round(&mut empty, 60_000, &[&remnant, &new]), wait);
     assert!(joins_new(round(&mut empty, 120_000, &[&new])));
+}
+
+/// JOIN-8: both servers have the same settings, token and memory.
+#[test]
+fn only_the_process_that_has_applied_counts_as_the_applicant() {
+    let standing = Standing::Member {
+        cluster: 1,
+        member: 1,
+        members: vec![1],
+        has_leader: true,
+        has_removed_caller: false,
+    };
+    let member = ServerStatus { standing, nonce: None, ..server("q-0", 1).status() };
+    let mut original = server("q-1", 2);
+    let mut copy = server("q-1", 2);
+    round(&mut original, 1, &[&member]);
+    let JoinStep::Apply(_, mut application) = round(&mut copy, 2, &[&member]) else {
+        panic!("the copy does not apply");
+    };
+    assert_eq!(Responder::of(&application, &[original.status()]), Responder::Namesake);
+    assert_eq!(Responder::of(&application, &[copy.status()]), Responder::Applicant);
+    assert_eq!(Responder::of(&application, slice::from_ref(&member)), Responder::Nobody);
+
+    // A build without nonces joins during an upgrade, but is not mistaken for the running member.
+    application.nonce = None;
+    let older = ServerStatus { nonce: None, ..copy.status() };
+    let older = ServerStatus::decode(older.encode().into()).unwrap();
+    let running = ServerStatus { name: older.name.clone(), ..member };
+    assert_eq!(Responder::of(&application, &[older]), Responder::Applicant);
+    assert_eq!(Responder::of(&application, &[running]), Responder::Namesake);
 }

@@ -26,8 +26,8 @@ use super::peers::refuse_other_timeline;
 use crate::Survivor;
 use crate::web::{bad_request, text_response, with_reason};
 
-/// Path at which two servers exchange their [`ServerStatus`], by POST.
-pub const STATUS: &str = "/quorate/2/status";
+pub use quorate_node::peer::STATUS;
+
 /// Path for an [`Application`], by POST.
 pub const APPLY: &str = "/quorate/2/join";
 /// Path for the requests of a rescue, by POST.

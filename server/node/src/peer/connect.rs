@@ -8,11 +8,12 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use http::header::{CONNECTION, HOST, UPGRADE};
 use http::{Request, StatusCode};
-use http_body_util::{BodyExt as _, Empty, Limited};
+use http_body_util::{BodyExt as _, Empty, Full, Limited};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use quorate_member::Advice;
 use quorate_member::handshake::{Dial, Hello, PROTOCOL, PeerRefusal};
+use quorate_member::join::ServerStatus;
 
 use super::hello;
 use super::peers::Peers;
@@ -32,6 +33,9 @@ pub(super) const CONNECT_TIMEOUT: Duration =
 const LEADER_WAIT_ELECTIONS: u32 = 4;
 /// Longest error text that is read from a peer, in bytes.
 const MAX_TEXT: usize = 4 << 10;
+/// Timeout of [`exchange_status`], with the DNS lookup. An applicant waits for it.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+const MAX_STATUS_BYTES: usize = 64 << 10;
 
 /// Why a member cannot be reached.
 #[derive(Debug, thiserror::Error)]
@@ -178,6 +182,29 @@ pub(super) async fn has_leader(
     let timeout = CONNECT_TIMEOUT + LEADER_WAIT_ELECTIONS * election_timeout;
     let result = tokio::time::timeout(timeout, probe).await;
     result.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut).into()))
+}
+
+/// Returns the status of the server at `url`; `None` if no server with the join secret responds.
+pub(crate) async fn exchange_status(
+    tls: &Arc<Tls>,
+    url: &str,
+    ours: &ServerStatus,
+) -> Option<ServerStatus> {
+    let exchange = async {
+        let url = resolve(url).await.ok()?;
+        let request = Request::post(hello::STATUS).header(HOST, url.authority());
+        let request = request.body(Full::new(Bytes::from(ours.encode()))).ok()?;
+        let stream = tls.connect_with_secret(&url).await.ok()?;
+        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.ok()?;
+        tokio::spawn(connection);
+        let response = sender.send_request(request).await.ok()?;
+        if response.status() != StatusCode::OK {
+            return None;
+        }
+        let body = Limited::new(response.into_body(), MAX_STATUS_BYTES).collect().await.ok()?;
+        ServerStatus::decode(body.to_bytes()).ok()
+    };
+    tokio::time::timeout(STATUS_TIMEOUT, exchange).await.ok()?
 }
 
 /// Returns the response status for [`hello::LEADER`]. A linearizable read decides, because the

@@ -26,6 +26,8 @@ pub const STATE: &str = "/quorate/state";
 pub const PULL_STATE: &str = "/quorate/pull-state";
 /// Path for a large frame, which the peer sends back.
 pub const PROBE: &str = "/quorate/probe";
+/// Path at which two servers with `--join` exchange their `ServerStatus`, by POST.
+pub const STATUS: &str = "/quorate/2/status";
 
 /// Has [`PROTOCOL`], in every response of a peer port.
 const RESPONSE_PROTOCOL: HeaderName = HeaderName::from_static("x-quorate-protocol");

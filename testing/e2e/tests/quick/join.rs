@@ -209,6 +209,29 @@ fn a_clone_stops_being_a_member_beside_its_original() {
     assert_eq!(servers[2].header_id("member_id"), id);
 }
 
+/// JOIN-8: the clone has the name and the advertised URL of `q-2`, but another port.
+#[test]
+fn a_clone_is_reported_and_does_not_replace_a_member_that_is_down() {
+    let mut servers = form::<4>(&["--election-timeout=500"]);
+    let [members @ .., clone] = &mut servers;
+    let id = members[2].header_id("member_id");
+    clone.name.clone_from(&members[2].name);
+    clone.flags[3].clone_from(&members[2].flags[3]);
+    clone.restart();
+    wait_for_reason(clone, "another server named q-2 responds");
+    for member in members.iter() {
+        let finding = "a second server named q-2, at 127.0.0.1,";
+        wait_until(finding, || member.ctl(&["doctor"]).text.contains(finding));
+    }
+    members[0].process().wait_for_log("rejected join request");
+
+    members[2].kill();
+    wait_for_reason(clone, "does not respond at its peer URL");
+    members[2].restart();
+    wait_complete(members);
+    assert_eq!(members[2].header_id("member_id"), id);
+}
+
 /// JOIN-2, JOIN-4, MEMBERSHIP-4.
 #[test]
 fn removed_servers_wait_until_the_size_grows_and_then_keep_their_old_data() {
@@ -259,15 +282,20 @@ fn members_find_each_other_when_all_addresses_have_changed() {
 }
 
 #[test]
-fn a_server_that_nobody_can_reach_joins_and_gets_the_state() {
+fn a_server_that_nobody_can_reach_joins_once_it_is_added_and_gets_the_state() {
     let mut servers = form::<3>(&[]);
     let unused = Port::reserve();
+    let id = format!("{:x}", servers[2].header_id("member_id"));
     wipe(&mut servers[2]);
     // Its peer port is neither the advertised one, nor the one in --join.
     let (hidden, flags) = (Port::reserve(), &mut servers[2].flags);
     flags[2] = format!("--listen-peer-urls=https://127.0.0.1:{}", hidden.number);
     flags[3] = format!("--initial-advertise-peer-urls=https://127.0.0.1:{}", unused.number);
     servers[2].restart();
+    wait_for_reason(&servers[2], "does not respond at its peer URL");
+    wait_until("the removal", || servers[0].ctl(&["member", "remove", &id]).code == Some(0));
+    let urls = format!("--peer-urls=https://127.0.0.1:{}", unused.number);
+    servers[0].ctl(&["member", "add", "q-2", &urls]).success();
     wait_complete(&mut servers);
     servers[2].put("through", "the new member");
     assert_eq!(servers[2].get("key").as_deref(), Some("value"));

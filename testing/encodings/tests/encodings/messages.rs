@@ -30,6 +30,7 @@ fn join_messages_keep_their_bytes() {
         peer_urls: urls("peer"),
         known_urls: urls("known"),
         standing: Standing::Retired,
+        nonce: None,
     };
     let application = Application {
         cluster: 1,
@@ -38,6 +39,7 @@ fn join_messages_keep_their_bytes() {
         peer_urls: urls("peer"),
         is_replica: true,
         former_directory: Some(4),
+        nonce: None,
     };
     let standings = [
         Standing::Empty { token: 1, size: 2, forming: Some(3) },
@@ -62,6 +64,12 @@ fn join_messages_keep_their_bytes() {
         section.variants("standing", &standings);
         section.variants("verdict", &verdicts);
         section.text("lineage", Lineage::of([member()].iter()).encode());
+    });
+    let status = ServerStatus { nonce: Some(6), ..status };
+    let application = Application { nonce: Some(6), ..application };
+    check(PROTOCOL, "join with nonces", |section| {
+        section.bytes("status", &status.encode());
+        section.bytes("application", &application.encode());
     });
 }
 

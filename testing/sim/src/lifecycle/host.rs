@@ -201,6 +201,11 @@ impl Host {
         identity.expect("the host has a directory")
     }
 
+    /// The peer URL in its settings. `index` is its own.
+    pub(super) fn advertised_url(&self, index: usize) -> String {
+        self.advertised.clone().unwrap_or(url(index))
+    }
+
     /// Whether it has published its start, and so serves clients.
     pub(super) fn is_ready(&self) -> bool {
         let process = self.process.as_ref();

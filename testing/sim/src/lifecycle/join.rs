@@ -4,6 +4,8 @@
 //! When its faults end, the cluster must become complete again by itself. The operator steps in
 //! only if a quorum of disks is lost.
 
+mod clones;
+
 use quorate_log::Identity;
 use quorate_member::Input;
 use quorate_rescue::{Mode, Options};
@@ -60,6 +62,9 @@ pub fn join(seed: u64, trace: Trace) -> LifecycleStats {
         let number = site.rng.below(INCIDENTS.len() as u64) as usize;
         site.note(format_args!("incident {number}"));
         INCIDENTS[number](&mut site);
+    }
+    if seed % 4 == 1 {
+        site.run_clone_incident();
     }
     site.end()
 }

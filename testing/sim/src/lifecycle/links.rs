@@ -6,7 +6,7 @@ use quorate_driver::Purpose;
 use quorate_member::handshake::{Hello, PeerRefusal, Reaction, RescueProof};
 use quorate_member::startup::{Event, Obstacle};
 
-use super::host::{Call, CallStage, Endpoint, address, url};
+use super::host::{Call, CallStage, Endpoint, address};
 use super::site::Site;
 use crate::network::Dial;
 
@@ -157,7 +157,7 @@ impl Site {
     fn accept(&mut self, caller: usize, call: &Call) -> CallStage {
         let (to, theirs) = (call.to.host, &call.hello.hello);
         self.stats.tally.operations += 1;
-        let urls = vec![self.hosts[caller].advertised.clone().unwrap_or(url(caller))];
+        let urls = vec![self.hosts[caller].advertised_url(caller)];
         let host = &mut self.hosts[to];
         let is_unknown = !host.state().members().contains_key(&theirs.member);
         let has_state = !host.state().members().is_empty();

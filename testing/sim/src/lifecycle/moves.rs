@@ -23,8 +23,7 @@ pub(crate) fn moved_hosts(seed: u64, trace: Trace) -> LifecycleStats {
     site.settle_both();
     for round in 0..1 + site.rng.below(3) {
         let before = HOSTS.map(|index| site.recorded_url(index));
-        let mut urls =
-            HOSTS.map(|index| site.hosts[index].advertised.clone().unwrap_or(url(index)));
+        let mut urls = HOSTS.map(|index| site.hosts[index].advertised_url(index));
         let (kind, moves_all) = (site.rng.below(3), site.rng.one_in(2));
         site.note(format_args!("round {round}, kind {kind}"));
         if kind == 0 {

@@ -2,8 +2,8 @@
 
 use quorate_log::Identity;
 use quorate_member::join::{
-    self, Agreement, Application, Backup, BackupPolicy, Directory, JoinSettings, JoinStep, Joiner,
-    Probe, RestorePoint, ServerStatus, Verdict,
+    self, Agreement, Application, ApplicationStep, Backup, BackupPolicy, Directory, JoinSettings,
+    JoinStep, Joiner, Probe, Responder, RestorePoint, ServerStatus, Verdict,
 };
 use quorate_member::startup::{Event, Obstacle, Plan};
 use quorate_member::{Monotonic, has_no_state, write_genesis};
@@ -95,7 +95,7 @@ impl Site {
             // Otherwise no member has to call first, and more faults hit the agreement.
             listen_ms: if deployment.lists_only_founders { 3 * ROUND_MS } else { 0 },
             name: self.server(index).name.clone(),
-            peer_urls: vec![url(index)],
+            peer_urls: vec![self.hosts[index].advertised_url(index)],
             is_replica: self.server(index).is_replica,
             addresses,
             round_ms: ROUND_MS,
@@ -114,8 +114,9 @@ impl Site {
             return joiner.status();
         }
         let name = self.server(index).name.clone();
+        let peer_urls = vec![self.hosts[index].advertised_url(index)];
         let (handshake, view) = self.hosts[index].handshake(self.now_ms);
-        join::member_status(handshake, view, name, vec![url(index)], caller)
+        join::member_status(handshake, view, name, peer_urls, caller)
     }
 
     /// The entries of `--join`, each with a host to which it resolves.
@@ -180,8 +181,7 @@ impl Site {
             *at_ms <= now_ms && !is_cut && self.hosts[*to].node.paused_ms <= now_ms
         };
         for (entry, to, _) in requests.extract_if(.., has_arrived).collect::<Vec<_>>() {
-            let has_member = self.hosts[to].process.is_some();
-            if self.server_of(to).is_some_and(|to| has_member || to.joiner.is_some()) {
+            if self.has_status(to) {
                 self.hear(to, &local_status, None);
                 let (url, status) = (url(to), self.status(to, Some(&local_status)));
                 probes.push(Probe { entry, url, status });
@@ -199,6 +199,11 @@ impl Site {
             self.count("learns of its removal from an unknown member");
             self.stop(index, format_args!("an unknown member has removed it"));
         }
+    }
+
+    fn has_status(&self, index: usize) -> bool {
+        let has_member = self.hosts[index].process.is_some();
+        self.server_of(index).is_some_and(|server| has_member || server.joiner.is_some())
     }
 
     /// Passes the status of another server to this one. Returns whether this one must stop.
@@ -237,16 +242,51 @@ impl Site {
         if !is_done {
             return self.server(index).exchange = exchange;
         }
-        let (handshake, view) = self.hosts[to.host].handshake(self.now_ms);
-        match join::consider(handshake, view, application) {
+        self.consider(index, *to, application, None);
+    }
+
+    fn consider(
+        &mut self,
+        index: usize,
+        member: Endpoint,
+        application: &Application,
+        responder: Option<Responder>,
+    ) {
+        let (handshake, view) = self.hosts[member.host].handshake(self.now_ms);
+        match join::consider(handshake, view, application, responder) {
             // The response is lost.
-            Ok(_) if self.rng.one_in(8) => {}
-            Ok(verdict) => self.respond_to(index, application, verdict),
-            Err(operation) => {
-                let ticket = self.submit(to.host, *operation);
-                self.server(index).exchange = Exchange::Proposing(*to, application.clone(), ticket);
+            ApplicationStep::Respond(_) if self.rng.one_in(8) => {}
+            ApplicationStep::Respond(verdict) => self.respond_to(index, application, verdict),
+            ApplicationStep::Probe { .. } => {
+                let responder = self.probe(member.host, application);
+                self.consider(index, member, application, Some(responder));
+            }
+            ApplicationStep::Propose(operation) => {
+                let ticket = self.submit(member.host, *operation);
+                self.server(index).exchange =
+                    Exchange::Proposing(member, application.clone(), ticket);
             }
         }
+    }
+
+    /// Lets the member on the host `from` request the status at an applicant's peer URLs.
+    fn probe(&mut self, from: usize, application: &Application) -> Responder {
+        let mut responses = Vec::new();
+        for url in &application.peer_urls {
+            let to = self.route(url);
+            let is_paused = self.hosts[to].node.paused_ms > self.now_ms;
+            if self.has_status(to) && !self.is_cut(from, to) && !is_paused {
+                let bytes = self.status(to, None).encode();
+                responses.push(ServerStatus::decode(bytes.into()).expect("a valid status"));
+            }
+        }
+        let responder = Responder::of(application, &responses);
+        self.count(match responder {
+            Responder::Applicant => "reaches an applicant",
+            Responder::Namesake => "reaches an applicant's namesake",
+            Responder::Nobody => "does not reach an applicant",
+        });
+        responder
     }
 
     fn respond_to(&mut self, index: usize, application: &Application, verdict: Verdict) {

@@ -248,11 +248,11 @@ impl Site {
         let mut announcement = Announcement::new(&identity, name, vec![url(index)]);
         if host.server.is_some() {
             handshake = handshake.duplex();
-            announcement = announcement.announcing(vec![url(index)]);
+            announcement = announcement.announcing(vec![host.advertised_url(index)]);
             // These ids are random, so each is a history of its own.
             host.history = identity.cluster;
         } else {
-            let advertised = vec![host.advertised.clone().unwrap_or(url(index))];
+            let advertised = vec![host.advertised_url(index)];
             handshake = handshake.with_flags(advertised, host.initial_cluster.clone());
         }
         host.process = Some(Process {

@@ -48,6 +48,9 @@ fn join_scenario_reaches_every_step_of_a_server() {
         "moves its data aside",
         "continues with its identity",
         "recovers",
+        "reaches an applicant",
+        "reaches an applicant's namesake",
+        "does not reach an applicant",
     ];
     assert_reached(join, 96, &decisions);
 }
