@@ -13,6 +13,7 @@ mod location;
 mod provider;
 mod scratch;
 mod secrets;
+mod unread;
 mod wait;
 
 pub use buffer::ReserveMemory;

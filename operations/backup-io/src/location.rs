@@ -1,5 +1,6 @@
 //! The URL and key of a backup.
 
+use std::fs;
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use crate::client::{Connection, DOWNLOADS, StoreClient, create_private, require_
 use crate::envelope::{Envelope, Formats};
 use crate::provider::{Provider, check_proxies};
 use crate::secrets::{environment, store_error};
+use crate::unread::Settings;
 
 /// Where backups are, and how they are encrypted.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -37,7 +39,7 @@ impl Location {
     /// [`BackupError::Key`].
     pub fn check(&self) -> Result<(), BackupError> {
         if let (Some(provider), bucket, _) = self.parse()?
-            && let Err(error @ BackupError::Variable(..)) = provider.client(bucket)
+            && let Err(error @ BackupError::Variable(..)) = provider.check_variables(bucket)
         {
             return Err(error);
         }
@@ -179,11 +181,15 @@ impl Location {
     fn store(&self) -> Result<Box<dyn ObjectStore>, BackupError> {
         let (provider, bucket, path) = self.parse()?;
         if let Some(provider) = provider {
-            // Not in `check`: this fails the backup, but does not keep a member from starting.
-            check_proxies(&environment())?;
+            // Not in `check`: these fail the backup, but do not keep a member from starting.
+            let variables = &environment();
+            check_proxies(variables)?;
+            let settings =
+                Settings { provider, variables, read_file: &|path| fs::read_to_string(path).ok() };
+            settings.check()?;
             return Ok(Box::new(PrefixStore::new(provider.client(bucket)?, path)));
         }
-        std::fs::read_dir(path).map_err(|error| BackupError::File(path.into(), error))?;
+        fs::read_dir(path).map_err(|error| BackupError::File(path.into(), error))?;
         let directory = LocalFileSystem::new_with_prefix(path).map_err(store_error)?;
         Ok(Box::new(directory.with_fsync(true)))
     }

@@ -1,12 +1,13 @@
 //! Configures the client of an object store from environment variables.
 
+use std::str::FromStr;
 use std::time::Duration;
 
 use hyper_util::client::proxy::matcher::Matcher;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
-use object_store::{BackoffConfig, ClientOptions, Error, ObjectStore, RetryConfig};
+use object_store::{BackoffConfig, Certificate, ClientOptions, Error, ObjectStore, RetryConfig};
 use quorate_backup::BackupError;
 
 use crate::secrets::{environment, store_error, without_secrets};
@@ -20,6 +21,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time limit for the head of a response, including the upload, and for each piece of its body.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
+/// Names a file of further CAs to trust.
+const CA_BUNDLE: &str = "AWS_CA_BUNDLE";
 
 /// A kind of object store.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -30,16 +33,42 @@ pub(crate) enum Provider {
 }
 
 /// Name and value of environment variables.
-type Variables = [(String, String)];
+pub(crate) type Variables = [(String, String)];
 
 impl Provider {
     /// Creates a client. Sends no request.
     pub(crate) fn client(self, bucket: &str) -> Result<Box<dyn ObjectStore>, BackupError> {
-        self.client_with(bucket, environment())
+        let variables = environment();
+        let bundle = variables.iter().find(|(name, path)| name == CA_BUNDLE && !path.is_empty());
+        let authorities = match bundle {
+            Some((_, path)) if self == Self::S3 => read_authorities(path)?,
+            Some(_) | None => Vec::new(),
+        };
+        self.client_with(bucket, variables, &authorities)
+    }
+
+    /// As [`Self::client`], but checks only the variables that the library reads.
+    pub(crate) fn check_variables(self, bucket: &str) -> Result<(), BackupError> {
+        self.client_with(bucket, environment(), &[]).map(drop)
+    }
+
+    /// Whether two names are equal, or synonyms for the library.
+    pub(crate) fn is_same_setting(self, one: &str, other: &str) -> bool {
+        fn is_same<K: FromStr + PartialEq>(one: &str, other: &str) -> bool {
+            one.to_ascii_lowercase().parse::<K>().ok() == other.to_ascii_lowercase().parse().ok()
+        }
+        if !self.reads(one) || !self.reads(other) {
+            return one == other;
+        }
+        match self {
+            Self::S3 => is_same::<AmazonS3ConfigKey>(one, other),
+            Self::Google => is_same::<GoogleConfigKey>(one, other),
+            Self::Azure => is_same::<AzureConfigKey>(one, other),
+        }
     }
 
     /// Whether the library uses a variable. Those of the provider's other tools may have any value.
-    fn reads(self, name: &str) -> bool {
+    pub(crate) fn reads(self, name: &str) -> bool {
         let key = name.to_ascii_lowercase();
         match self {
             Self::S3 => name.starts_with("AWS_") && key.parse::<AmazonS3ConfigKey>().is_ok(),
@@ -58,6 +87,7 @@ impl Provider {
         self,
         bucket: &str,
         mut variables: Vec<(String, String)>,
+        authorities: &[Certificate],
     ) -> Result<Box<dyn ObjectStore>, BackupError> {
         variables.retain(|(name, _)| self.reads(name));
         for (name, value) in &mut variables {
@@ -65,14 +95,14 @@ impl Provider {
             *value = normalize(name, value).map_err(invalid)?;
         }
         variables.retain(|(_, value)| !value.is_empty());
-        self.build(bucket, &variables).map_err(|error| {
+        self.build(bucket, &variables, authorities).map_err(|error| {
             // The library does not name the variable: find one without which there is no error, or
             // else another one.
             let text = error.to_string();
             let causes = variables.iter().filter_map(|(name, _)| {
                 let mut others = variables.clone();
                 others.retain(|(other, _)| other != name);
-                let rest = self.build(bucket, &others).err();
+                let rest = self.build(bucket, &others, authorities).err();
                 let rest = rest.map(|error| error.to_string());
                 (rest.as_ref() != Some(&text)).then_some((rest.is_some(), name))
             });
@@ -83,7 +113,12 @@ impl Provider {
         })
     }
 
-    fn build(self, bucket: &str, variables: &Variables) -> Result<Box<dyn ObjectStore>, Error> {
+    fn build(
+        self,
+        bucket: &str,
+        variables: &Variables,
+        authorities: &[Certificate],
+    ) -> Result<Box<dyn ObjectStore>, Error> {
         // By default, a failure is reported only after ten retries or three minutes.
         let retry = RetryConfig {
             max_retries: 3,
@@ -94,10 +129,13 @@ impl Provider {
                 ..BackoffConfig::default()
             },
         };
-        let options = ClientOptions::new()
+        let mut options = ClientOptions::new()
             .with_timeout(REQUEST_TIMEOUT)
             .with_connect_timeout(CONNECT_TIMEOUT)
             .with_read_timeout(READ_TIMEOUT);
+        for authority in authorities {
+            options = options.with_root_certificate(authority.clone());
+        }
         Ok(match self {
             Self::S3 => {
                 let mut builder = AmazonS3Builder::new().with_client_options(options);
@@ -127,6 +165,15 @@ impl Provider {
     }
 }
 
+fn read_authorities(path: &str) -> Result<Vec<Certificate>, BackupError> {
+    let reason = match std::fs::read(path).map(|pem| Certificate::from_pem_bundle(&pem)) {
+        Ok(Ok(authorities)) if !authorities.is_empty() => return Ok(authorities),
+        Ok(_) => format!("{path} is not a PEM file of certificates"),
+        Err(error) => format!("{path}: {error}"),
+    };
+    Err(BackupError::Variable(CA_BUNDLE.to_owned(), reason))
+}
+
 /// Refuses a malformed proxy, which the library would ignore: it would connect directly.
 pub(crate) fn check_proxies(variables: &Variables) -> Result<(), BackupError> {
     for (name, value) in variables {
@@ -141,7 +188,7 @@ pub(crate) fn check_proxies(variables: &Variables) -> Result<(), BackupError> {
 }
 
 /// Passes the variables that the library knows to one of its builders.
-fn configure<B, K: std::str::FromStr>(
+fn configure<B, K: FromStr>(
     mut builder: B,
     variables: &Variables,
     set: impl Fn(B, K, String) -> B,
@@ -228,7 +275,7 @@ mod tests {
             ("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", "relative"),
         ] {
             let variables = variables(&[("AWS_DEFAULT_REGION", "r"), (name, value)]);
-            let error = Provider::S3.client_with("b", variables).unwrap_err();
+            let error = Provider::S3.client_with("b", variables, &[]).unwrap_err();
             let error = error.to_string();
             assert!(error.contains(&format!("variable {name}:")), "{error}");
             assert!(!error.contains("hunter22"), "{error}");
@@ -239,7 +286,7 @@ mod tests {
             ("AWS_CONDITIONAL_PUT", "disabled"),
             ("AWS_SESSION_TOKEN", ""),
         ]);
-        Provider::S3.client_with("b", valid).unwrap();
+        Provider::S3.client_with("b", valid, &[]).unwrap();
     }
 
     #[test]
@@ -251,13 +298,13 @@ mod tests {
             (Provider::Google, "GOOGLE_BASE_URL", "ftp://host"),
         ] {
             let variables = variables(&[("AZURE_STORAGE_ACCOUNT_NAME", "a"), (name, value)]);
-            let error = provider.client_with("b", variables).unwrap_err();
+            let error = provider.client_with("b", variables, &[]).unwrap_err();
             assert!(error.to_string().contains(name), "{error}");
         }
     }
 
     #[test]
-    fn variables_of_other_tools_are_ignored() {
+    fn variables_of_other_tools_are_not_malformed() {
         let unused = variables(&[
             ("AWS_USE_FIPS_ENDPOINT", "true"),
             ("AWS_USE_DUALSTACK_ENDPOINT", "false"),
@@ -266,9 +313,18 @@ mod tests {
             ("GOOGLE_CREDENTIALS", "{\n}"),
         ]);
         for provider in [Provider::S3, Provider::Google] {
-            provider.client_with("b", unused.clone()).unwrap();
+            provider.client_with("b", unused.clone(), &[]).unwrap();
         }
         normalize("AWS_PROXY_CA_CERTIFICATE", "two\nlines").unwrap();
+    }
+
+    #[test]
+    fn a_ca_bundle_without_certificates_is_refused() {
+        let empty = tempfile::NamedTempFile::new().unwrap();
+        for path in [empty.path(), &empty.path().with_extension("missing")] {
+            let error = read_authorities(path.to_str().unwrap()).unwrap_err().to_string();
+            assert!(error.contains(CA_BUNDLE), "{error}");
+        }
     }
 
     #[test]
