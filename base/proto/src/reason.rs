@@ -49,6 +49,8 @@ reasons! {
     MemberRemoved = "MEMBER_REMOVED",
     /// An undo has found that a key was written after the preview.
     KeyChanged = "KEY_CHANGED",
+    /// The requested point is compacted, and the backup does not have it either.
+    NotInBackup = "NOT_IN_BACKUP",
     /// Between members: the caller belongs to another cluster.
     OtherCluster = "OTHER_CLUSTER",
 

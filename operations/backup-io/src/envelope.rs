@@ -146,7 +146,8 @@ fn explain_wrong_key(flaw: Option<Flaw>) -> &'static str {
         ($cause:literal) => {
             concat!(
                 "cannot decrypt an object of the backup: it was encrypted with a different key \
-                 than the one in --backup-key-file, or it has been tampered with. ",
+                 than the one in --backup-key-file, or it has been tampered with. If `quorate \
+                 init` has changed the key, the earlier one is cluster/operator/old-N/backup.key. ",
                 $cause
             )
         };

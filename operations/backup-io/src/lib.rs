@@ -6,6 +6,7 @@
 mod buffer;
 mod client;
 pub mod compression;
+mod earlier;
 mod envelope;
 mod key_check;
 mod listing;

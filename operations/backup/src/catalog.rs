@@ -153,7 +153,7 @@ impl Catalog {
     }
 
     /// Whether one of its periods has this point.
-    pub(crate) fn covers(&self, target: RecoveryTarget) -> bool {
+    pub fn covers(&self, target: RecoveryTarget) -> bool {
         self.periods().iter().any(|(first, last)| match target {
             RecoveryTarget::Latest => true,
             RecoveryTarget::Revision(revision) => {

@@ -9,6 +9,11 @@ use crate::point::Point;
 use crate::proof::UnknownTime;
 use crate::target::RecoveryTarget;
 
+/// Follows the error of a restore whose point precedes the backup.
+pub const EARLIER_LOCATION_ADVICE: &str = "If the backup key or location has changed since, pass \
+    the earlier ones with --from and --backup-key-file: `quorate init` keeps them in \
+    cluster/operator/old-N";
+
 /// Why a backup cannot be written or restored.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
@@ -192,7 +197,8 @@ pub enum BackupError {
     /// It is unknown which cluster served at this time.
     #[error(
         "the latest timeline of the backup begins after {0}. Find the one that was in use then \
-         with `quorate restore --list`, and choose it with --timeline (server: --restore-timeline)"
+         with `quorate restore --list`, and choose it with --timeline (server: \
+         --restore-timeline). {EARLIER_LOCATION_ADVICE}"
     )]
     NoTimelineAt(RecoveryTarget),
     /// The backup does not prove the state at the requested time (TIME-1).

@@ -73,7 +73,7 @@ pub use backlog::Backlog;
 pub use catalog::{Catalog, FullCopy, LogChunk};
 pub use config::{PROOF_DELAY, QUICK_CHECK_INTERVAL, QUIET_PERIOD, WriterConfig};
 pub use copy::CopyUpload;
-pub use error::BackupError;
+pub use error::{BackupError, EARLIER_LOCATION_ADVICE};
 pub use expiry::Expiry;
 pub use gaps::{Gap, GapId};
 pub use host::{Event, Host, LocationUse, MemberRole, MemberView, Work};

@@ -5,7 +5,8 @@
 //! peer would.
 
 use quorate_backup::{
-    BackupError, Catalog, Folder, RecoveryTarget, Repository, UnknownTime, restore,
+    BackupError, Catalog, EARLIER_LOCATION_ADVICE, Folder, RecoveryTarget, Repository, UnknownTime,
+    restore,
 };
 use quorate_log::{Corrupt, Disk, DiskError, Files, Identity, Journal, MemoryDisk};
 use quorate_member::Fence;
@@ -126,7 +127,9 @@ pub fn explain(error: &BackupError, repository: &Repository, catalog: &Catalog) 
         BackupError::NotCovered(_) | BackupError::UnknownTime(UnknownTime::BeforeHistory)
     ) {
         let periods = repository.describe_periods(catalog).join("; ");
-        return format!("{error}: choose another --at or --timeline ({periods})");
+        return format!(
+            "{error}: choose another --at or --timeline ({periods}). {EARLIER_LOCATION_ADVICE}"
+        );
     }
     error.to_string()
 }

@@ -27,6 +27,7 @@ use quorate_history::{Archive, ArchivedState, Moment, Visitor, WriteCollector, b
 use quorate_net::memory::CallMemory;
 use quorate_node::MemoryBudget;
 use quorate_node::disk::{Disk as _, FsDisk};
+use quorate_proto::Reason;
 use quorate_proto::shell::quote;
 use quorate_store::{Ancestor, Ancestry, Requester, Revision, Store};
 use tokio::sync::{Semaphore, mpsc};
@@ -99,9 +100,16 @@ pub(crate) struct BackupReader {
 impl SearchError {
     /// The error of a call that needs a compacted state.
     pub(crate) fn into_status(self) -> Status {
-        Status::out_of_range(format!(
+        let status = Status::out_of_range(format!(
             "that state is compacted and could not be read from the backup: {self}"
-        ))
+        ));
+        let is_missing = matches!(
+            self,
+            Self::Backup(
+                BackupError::NotCovered(_) | BackupError::UnknownTime(UnknownTime::BeforeHistory)
+            )
+        );
+        if is_missing { Reason::NotInBackup.attach(status) } else { status }
     }
 }
 

@@ -45,6 +45,7 @@ use quorate_client::cli::completion::Completion;
 use quorate_client::cli::failure::Failure;
 
 use crate::context::Context;
+use crate::from_backup::advise_earlier_locations;
 use crate::print::Printer;
 
 /// The subcommands.
@@ -166,7 +167,7 @@ impl Command {
     }
 
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
-        match self {
+        let result = match self {
             Self::Get(get) => get.run(context).await,
             Self::Put(put) => put.run(context).await,
             Self::Del(del) => del.run(context).await,
@@ -202,6 +203,7 @@ impl Command {
             Self::Role(role) => role.run(context).await,
             Self::Check(check) => check.run(context).await,
             Self::Version | Self::Completion(_) | Self::Options => Ok(()),
-        }
+        };
+        result.map_err(|failure| advise_earlier_locations(&context.client, failure))
     }
 }

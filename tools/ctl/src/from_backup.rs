@@ -14,8 +14,10 @@ use quorate_backup::{
 use quorate_backup_io::{Location, ScratchDisk, await_target};
 use quorate_client::cli::failure::Failure;
 use quorate_client::cli::progress::Progress;
+use quorate_client::{Client, Reason};
 use quorate_history::{Archive, ArchivedState, Damage, Moment, Revisions, Source, Visitor};
 use quorate_proto::inspect::{self, BackupSearch, Gap, RevisionsRequest, RevisionsResponse};
+use quorate_proto::shell::quote;
 use quorate_store::{Revision, TimelineId};
 
 use crate::print::note;
@@ -103,7 +105,10 @@ pub(crate) async fn read<T: Send + 'static>(
     work: impl FnOnce(&Backup) -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, Failure> {
     let done = tokio::task::spawn_blocking(move || {
-        let mut backup = Backup::open(&location).map_err(failed)?;
+        let mut backup = Backup::open(&location).map_err(|error| match error {
+            BackupError::Key(_) => not_in_backup(error),
+            error => failed(error),
+        })?;
         let [since, until] = period.map(Moment::from_wire);
         if let Some(until) = until {
             backup.reach(until).map_err(|error| backup.explain(error))?;
@@ -182,7 +187,7 @@ impl Backup {
             Some(Moment::Time(time)) if time < start && self.has_predecessors => {
                 let error =
                     "this timeline began later: choose an earlier one with --backup-timeline";
-                return Err(failed(error));
+                return Err(not_in_backup(error));
             }
             Some(moment) => moment.into(),
         };
@@ -208,7 +213,7 @@ impl Backup {
         match &error {
             BackupError::NotCovered(_) | BackupError::UnknownTime(UnknownTime::BeforeHistory) => {
                 let Archive { repository, catalog, .. } = &self.archive;
-                failed(error).with_details(repository.describe_periods(catalog))
+                not_in_backup(error).with_details(repository.describe_periods(catalog))
             }
             BackupError::Corrupt(name, _) => match self.archive.catalog.before(name) {
                 Some(end) => {
@@ -276,4 +281,33 @@ impl Backup {
 /// A failure with the text of an error.
 pub(crate) fn failed(error: impl ToString) -> Failure {
     Failure::error(error.to_string())
+}
+
+/// A failure that an earlier backup location, or its key, may resolve.
+fn not_in_backup(error: impl ToString) -> Failure {
+    Failure { reason: Some(Reason::NotInBackup), ..failed(error) }
+}
+
+/// Adds to a failure with [`Reason::NotInBackup`] how to read the backups with earlier keys.
+pub(crate) fn advise_earlier_locations(client: &Client, failure: Failure) -> Failure {
+    if failure.reason != Some(Reason::NotInBackup) {
+        return failure;
+    }
+    let authority = client.certificates().into_iter().find(|file| file.flag == "cacert");
+    let earlier = authority.map_or_default(|file| Location::earlier(&file.path));
+    if earlier.is_empty() {
+        return failure.with_details([
+            "If the backup key or location has changed since, pass the earlier ones to get, \
+             history or changes, with --from-backup and --backup-key-file",
+        ]);
+    }
+    let mut lines = vec![
+        "To read the backup with an earlier key, run get, history or changes with:".to_owned(),
+    ];
+    for location in earlier {
+        let flags = BackupLocation { location, timeline: None }.flags();
+        let words: Vec<_> = flags.iter().map(|flag| quote(flag)).collect();
+        lines.push(format!("  {}", words.join(" ")));
+    }
+    failure.with_details(lines)
 }

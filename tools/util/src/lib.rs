@@ -9,6 +9,7 @@ mod arguments;
 mod certificates;
 mod commands;
 mod confirmation;
+mod earlier_backup;
 pub mod etcdutl;
 mod export;
 mod given;

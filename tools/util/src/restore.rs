@@ -20,6 +20,7 @@ use crate::commands::{
     describe_needs, read_backup_location, restore_snapshot, with_new_id_if_alone,
 };
 use crate::confirmation::Confirmation;
+use crate::earlier_backup;
 use crate::output::{Done, note, print, print_lines};
 use crate::owner::act_as_owner;
 use crate::rescue::{absolute, perform};
@@ -41,14 +42,20 @@ pub fn restore(command: &RestoreBackup) -> Done {
         settings.add_stored(data_dir.as_ref());
         settings.complete(&mut command.member, &MEMBER_FLAGS)?;
     }
+    let server_key = settings.get("backup-key-file")?;
+    earlier_backup::advise(&command, server_key.as_deref(), || run(&command, &given, &settings))
+}
+
+/// `given` has the flags without the settings that are stored on this machine.
+fn run(command: &RestoreBackup, given: &Restore, settings: &ServerSettings) -> Done {
     let file = command.from.as_deref().map(snapshot_file).transpose()?.flatten();
-    check_flags(&command, file)?;
+    check_flags(command, file)?;
     if let Some(data_dir) = given.data_dir.as_deref().map(Path::new)
-        && needs_plan(&command, data_dir)
+        && needs_plan(command, data_dir)
     {
-        return restore_cluster(&command, data_dir, given.backup_to.as_deref(), &settings);
+        return restore_cluster(command, data_dir, given.backup_to.as_deref(), settings);
     }
-    if command.member != given || settings.get("config-file")?.is_some() {
+    if command.member != *given || settings.get("config-file")?.is_some() {
         note(format!("{} (flags take precedence)", settings.describe()));
     }
     if let Some(file) = file {
@@ -64,7 +71,7 @@ pub fn restore(command: &RestoreBackup) -> Done {
     if command.list {
         return print_lines(list(&command.member.location(url).open()?)?);
     }
-    restore_backup(&command, url)
+    restore_backup(command, url)
 }
 
 /// Returns the snapshot file in `--from`, or `None` for a continuous backup.

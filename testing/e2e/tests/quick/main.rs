@@ -14,6 +14,8 @@ mod deletions;
 mod diagnosis;
 mod doctor;
 mod du;
+#[cfg(target_os = "linux")]
+mod earlier_key;
 mod etcdutl;
 mod faults;
 mod findings;

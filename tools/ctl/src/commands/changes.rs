@@ -76,7 +76,8 @@ impl Changes {
         }
         listing.check()?;
         if listing.row_count == 0 {
-            check_searched(&listing.request, &listing.gaps)?;
+            let searched = check_searched(&listing.request, &listing.gaps);
+            searched.map_err(|failure| listing.blame_backup(failure))?;
             note(format_args!("{}: use --since to look further back", listing.nothing_found()));
         }
         Ok(())

@@ -85,11 +85,12 @@ impl History {
         check_secrets(context.print, versions.map(|version| (&name[..], version)))?;
         if page.revisions.is_empty() && page.compacted_version.is_none() {
             listing.check()?;
-            return Err(Failure::error(format!(
+            let error = format!(
                 "no versions found: the key \"{}\" was never written, or its history was compacted. \
                  To include all keys that start with it, use --prefix",
                 key(&name)
-            )));
+            );
+            return Err(listing.blame_backup(Failure::error(error)));
         }
         context.print.response(&page, |out| {
             page.revisions.iter().for_each(|row| show_row(out, row));

@@ -2,6 +2,7 @@
 //! search of the history has missed.
 
 use quorate_backup::Point;
+use quorate_client::Reason;
 use quorate_client::cli::failure::Failure;
 use quorate_client::cli::progress::Progress;
 use quorate_history::{Rows, add_hidden};
@@ -191,7 +192,15 @@ impl Listing {
         note_gaps(&self.gaps, self.problems.as_deref());
         check_problems(self.problems.as_deref())?;
         refuse_stale(self.stale)?;
-        check_complete(&self.gaps)
+        check_complete(&self.gaps).map_err(|failure| self.blame_backup(failure))
+    }
+
+    /// Adds the reason to a failure, if the search has read the backup, and that lacks revisions.
+    pub(super) fn blame_backup(&self, mut failure: Failure) -> Failure {
+        if self.problems.is_some() && !self.gaps.is_empty() {
+            failure.reason = Some(Reason::NotInBackup);
+        }
+        failure
     }
 }
 

@@ -1,0 +1,100 @@
+//! Leads `quorate restore` to the location that a cluster had before its backup key was changed.
+
+use std::path::PathBuf;
+
+use quorate_backup::{BackupError, KeyFile, RecoveryTarget};
+use quorate_backup_io::Location;
+use quorate_daemon::config::parse_recovery_target;
+use quorate_proto::shell::{quote, quote_path};
+
+use crate::arguments::RestoreBackup;
+use crate::output::{Done, note};
+
+/// The flags that a printed command replaces.
+const SOURCE_FLAGS: [&str; 2] = ["--from", "--backup-key-file"];
+
+/// Runs a restore. If it fails, or only lists, names the commands for the earlier locations.
+/// `server_key` is the key file in the server's settings.
+pub(crate) fn advise(
+    command: &RestoreBackup,
+    server_key: Option<&str>,
+    restore: impl FnOnce() -> Done,
+) -> Done {
+    // Only root may read the earlier keys, and the restore continues as the server's user.
+    let earlier = server_key.map_or_default(|path| Location::earlier(path.as_ref()));
+    let advice = advice(command, &earlier);
+    let done = restore();
+    let is_ok = matches!(done, Ok(true));
+    if advice.is_empty() || is_ok && !command.list {
+        return done;
+    }
+    if let Err(error) = done {
+        note(error);
+    }
+    advice.into_iter().for_each(note);
+    Ok(is_ok)
+}
+
+fn advice(command: &RestoreBackup, earlier: &[Location]) -> Vec<String> {
+    let member = &command.member;
+    if let Some(from) = command.from.as_deref().filter(|from| Some(*from) != member.backup_to()) {
+        let source = member.location(from);
+        let same = earlier.iter().find(|other| other.normalized_url() == source.normalized_url());
+        return match same {
+            Some(location) if key_path(location) != key_path(&source) => {
+                vec![format!("that location has an earlier key: run `{}`", repeat_with(location))]
+            }
+            Some(_) | None => Vec::new(),
+        };
+    }
+    if command.list {
+        let commands = earlier.iter().map(repeat_with);
+        let lines = commands.map(|list| format!("for the time of an earlier key, run `{list}`"));
+        return lines.collect();
+    }
+    let Ok(at @ (RecoveryTarget::Revision(_) | RecoveryTarget::Time(_))) =
+        parse_recovery_target(&command.at, false)
+    else {
+        return Vec::new();
+    };
+    for location in earlier {
+        if covers(location, command, at).unwrap_or(false) {
+            let repeat = repeat_with(location);
+            return vec![format!("{at} is in the backup with an earlier key: run `{repeat}`")];
+        }
+    }
+    Vec::new()
+}
+
+/// The key file may be a pipe, which only the restore may read.
+fn key_path(location: &Location) -> Option<PathBuf> {
+    location.key_file.as_ref()?.path().canonicalize().ok()
+}
+
+fn covers(
+    location: &Location,
+    command: &RestoreBackup,
+    at: RecoveryTarget,
+) -> Result<bool, BackupError> {
+    let repository = location.open()?;
+    let timelines = repository.timelines_for(command.timeline)?;
+    let (_, catalog) = repository.select(&timelines, command.timeline, at)?;
+    Ok(catalog.covers(at))
+}
+
+/// The operator's command, with this location as its source.
+fn repeat_with(location: &Location) -> String {
+    let mut words = vec!["quorate".to_owned()];
+    let mut arguments = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned());
+    while let Some(argument) = arguments.next() {
+        if SOURCE_FLAGS.contains(&&argument[..]) {
+            arguments.next();
+        } else if argument.split_once('=').is_none_or(|(flag, _)| !SOURCE_FLAGS.contains(&flag)) {
+            words.push(quote(&argument));
+        }
+    }
+    words.push(format!("--from={}", quote(&location.url)));
+    let key_file = location.key_file.as_ref().map(KeyFile::path);
+    words.extend(key_file.map(|path| format!("--backup-key-file={}", quote_path(path))));
+    words.join(" ")
+}
