@@ -187,6 +187,7 @@ mod log_writer;
 mod logged;
 mod maintenance;
 mod member;
+mod moved;
 mod open;
 mod ordinal;
 mod plan;
@@ -228,6 +229,7 @@ pub use maintenance::{
     MemoryUse, Resources, Shortage, Space, StateLimits,
 };
 pub use member::{Conditions, DefragWait, Defragged, Done, Member, Reclaimed, Sizes};
+pub use moved::{MovedWrites, UnreadableDirectory, extend_past};
 pub use open::{
     OpenError, Opened, begin_restored, has_no_state, load_checkpoint, write_genesis, write_rows,
 };

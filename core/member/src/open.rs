@@ -340,11 +340,15 @@ impl Boot {
 ///
 /// # Errors
 /// Those of the disk, and if the state is invalid.
-pub fn load_checkpoint<D: Disk>(
+pub fn load_checkpoint<D: Disk>(reader: CheckpointReader<D>) -> Result<StateMachine, OpenError> {
+    load_rows(reader, Loader::default())
+}
+
+pub(crate) fn load_rows<D: Disk>(
     mut reader: CheckpointReader<D>,
+    mut loader: Loader,
 ) -> Result<StateMachine, OpenError> {
     let head = reader.head().clone();
-    let mut loader = Loader::default();
     while let Some(row) = reader.row()? {
         loader.row(row).map_err(Halt::State)?;
     }

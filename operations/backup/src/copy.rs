@@ -149,18 +149,18 @@ impl Repository {
 }
 
 /// As [`Repository::load_copy`], but discards each key and value after checking it, so that it
-/// needs no disk space, and little memory.
+/// needs no disk space, and little memory. The state that it returns has no keys.
 pub(crate) fn try_copy(
     copy: &FullCopy,
     parts: impl Iterator<Item = Result<Bytes, BackupError>>,
     digest: u64,
     pause: &dyn Fn(),
-) -> Result<(), BackupError> {
+) -> Result<StateMachine, BackupError> {
     let mut discard = |values: &[CopiedValue]| {
         pause();
         Ok(vec![NOWHERE; values.len()])
     };
-    read_copy(copy, parts, digest, Loader::digest_only, &mut discard).map(drop)
+    read_copy(copy, parts, digest, Loader::digest_only, &mut discard)
 }
 
 fn read_copy(

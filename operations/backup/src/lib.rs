@@ -36,6 +36,7 @@ mod gaps;
 mod heartbeat;
 mod host;
 mod job;
+mod kept_past;
 mod key;
 mod limits;
 mod listing;

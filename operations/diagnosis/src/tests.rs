@@ -5,8 +5,8 @@ use std::{env, fs};
 
 use quorate_proto::inspect::{
     AuditLogStatus, BackupStatus, Certificate, DialFailure, Finding, Health, LastWrite, Listener,
-    Member, MemberStatus, MembersResponse, Namesake, Setting, SlowSyncs, VoterFault,
-    VoterFaultKind, WorkProblem,
+    Member, MemberStatus, MembersResponse, MovedDirectory, Namesake, Setting, SlowSyncs,
+    VoterFault, VoterFaultKind, WorkProblem,
 };
 use quorate_store::codec::Wire as _;
 use quorate_store::mirror::Mirror;
@@ -136,6 +136,11 @@ impl Site {
             responds_at_peer_urls,
             member_source_address: "10.0.0.7".into(),
         });
+    }
+
+    fn keep_old_directory(&mut self, bytes: u64) {
+        let directory = MovedDirectory { bytes, ..MovedDirectory::default() };
+        self.status(2).moved_directories.push(directory);
     }
 
     /// Raises an alarm for m2.
@@ -283,6 +288,19 @@ const RESOURCES: &[Case] = &[
     ("the disk is full, with an alarm", |site| {
         site.status(2).is_disk_short = true;
         site.raise(AlarmKind::NoSpace, AlarmBy::Member);
+    }),
+    ("old directories fill the disk", |site| {
+        site.status(2).disk_free = 100 << 20;
+        site.keep_old_directory(1 << 30);
+    }),
+    ("old directories have filled the disk of a voter", |site| {
+        site.status(2).is_disk_short = true;
+        site.keep_old_directory(1 << 30);
+        site.raise(AlarmKind::NoSpace, AlarmBy::Member);
+    }),
+    ("an almost full disk has only a small old directory", |site| {
+        site.status(2).disk_free = 100 << 20;
+        site.keep_old_directory(1 << 20);
     }),
     ("the file system has no inodes", |site| site.status(2).is_out_of_inodes = true),
     ("the memory is almost full", |site| site.status(2).keys_memory_bytes = 81),

@@ -83,7 +83,7 @@ async fn execute(
         InspectMethod::Recover => inspect.recover(requester, decode(message)?).await?,
         InspectMethod::Undo => inspect.undo(requester, decode(message)?).await?,
         InspectMethod::BulkWrite => inspect.bulk_write(requester, decode(message)?).await?,
-        InspectMethod::Members => framed(&inspect.members().await),
+        InspectMethod::Members => framed(&inspect.members(decode(message)?).await),
         InspectMethod::FinishUpgrade => framed(&inspect.finish_upgrade(requester).await?),
         InspectMethod::Resize => framed(&inspect.resize(requester, decode(message)?).await?),
         InspectMethod::Backups => framed(&inspect.backups(decode(message)?).await?),

@@ -2,7 +2,7 @@
 
 use quorate_member::join::MAX_CLUSTER_SIZE;
 use quorate_proto::inspect::{
-    FinishUpgradeResponse, MembersResponse, ResizeRequest, ResizeResponse,
+    FinishUpgradeResponse, MembersRequest, MembersResponse, ResizeRequest, ResizeResponse,
 };
 use quorate_store::command::FORMAT;
 use quorate_store::{MemberChange, Operation, Requester};
@@ -11,8 +11,8 @@ use tonic::Status;
 use crate::handlers::InspectApi;
 
 impl InspectApi<'_> {
-    pub(crate) async fn members(&self) -> MembersResponse {
-        let report = self.api.node.inspector().survey_cluster().await;
+    pub(crate) async fn members(&self, request: MembersRequest) -> MembersResponse {
+        let report = self.api.node.inspector().survey_cluster(request).await;
         MembersResponse { header: self.api.latest_header(), ..report }
     }
 

@@ -3,7 +3,7 @@
 //!
 //! The message is that of the API, so members of different versions can read it.
 
-use std::path::absolute;
+use std::path::{PathBuf, absolute};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::task::Poll;
@@ -21,7 +21,7 @@ use quorate_member::handshake::Lineage;
 use quorate_member::{DefragWait, Health, Input};
 use quorate_proto::inspect::{
     AuditLogStatus, Certificate, DefragStatus, DialFailure, LastWrite, MemberStatus,
-    MembersResponse, MovedDirectory, Setting,
+    MembersRequest, MembersResponse, MovedDirectory, Setting,
 };
 use quorate_secret::Flaw;
 use quorate_store::Store;
@@ -34,6 +34,7 @@ use crate::base::Base;
 use crate::contacts::Contacts;
 use crate::data_dir::aside::moved_sizes;
 use crate::links::RequestKind;
+use crate::moved_check::MovedCheck;
 use crate::mutex::Mutex;
 use crate::process::wall_clock;
 use crate::quarantine::describe;
@@ -70,6 +71,7 @@ pub struct Inspector {
     pub(crate) background: Mutex<Background>,
     pub(crate) contacts: Mutex<Contacts>,
     disk_usage: Arc<DiskUsage>,
+    moved_check: Arc<MovedCheck>,
     /// The number of requests for a check of the voters.
     check_count: AtomicU64,
 }
@@ -82,7 +84,7 @@ struct DiskUsage {
     directory_bytes: Mutex<Option<u64>>,
     free_bytes: Mutex<Option<u64>>,
     is_out_of_inodes: AtomicBool,
-    moved: Mutex<Vec<MovedDirectory>>,
+    moved: Mutex<Vec<(PathBuf, u64)>>,
 }
 
 impl DiskUsage {
@@ -123,6 +125,7 @@ impl Inspector {
             background: Mutex::default(),
             contacts: Mutex::default(),
             disk_usage: Arc::default(),
+            moved_check: Arc::default(),
             check_count: AtomicU64::default(),
         })
     }
@@ -138,10 +141,7 @@ impl Inspector {
         let usage = self.disk_usage.clone();
         let path = self.base.process.config().data_dir.clone();
         let measure = move || {
-            let moved = moved_sizes(&path).take(MAX_MOVED);
-            let moved = moved
-                .map(|(path, bytes)| MovedDirectory { path: path.display().to_string(), bytes });
-            let moved = moved.collect();
+            let moved = moved_sizes(&path).take(MAX_MOVED).collect();
             *usage.moved.lock() = moved;
             usage.is_out_of_inodes.store(space.is_out_of_inodes(), Relaxed);
             (space.directory_bytes(), space.free_bytes())
@@ -176,9 +176,10 @@ impl Inspector {
 
     /// The members and the findings of the whole cluster, without a header. A member that does not
     /// respond is reported as unreachable after a second.
-    pub async fn survey_cluster(self: &Arc<Self>) -> MembersResponse {
+    pub async fn survey_cluster(self: &Arc<Self>, request: MembersRequest) -> MembersResponse {
         let mut survey = self.begin_survey().await;
-        let reports = join_all(survey.members.iter().map(|member| self.status_of(member.id)));
+        let reports =
+            join_all(survey.members.iter().map(|member| self.status_of(member.id, request)));
         let (reports, health) = join(reports, self.check_voters()).await;
         for (member, report) in survey.members.iter_mut().zip(reports) {
             let Some(report) = report else {
@@ -262,24 +263,40 @@ impl Inspector {
     }
 
     /// The status of any member; `None` if it does not respond within a second.
-    async fn status_of(self: &Arc<Self>, member: u64) -> Option<PeerStatus> {
+    async fn status_of(
+        self: &Arc<Self>,
+        member: u64,
+        request: MembersRequest,
+    ) -> Option<PeerStatus> {
         if member == self.base.process.member_id() {
-            return Some(PeerStatus { status: Some(self.local_status().await), clock_ahead_ms: 0 });
+            let status = Some(self.respond(request).await);
+            return Some(PeerStatus { status, clock_ahead_ms: 0 });
         }
         if !self.base.links.is_up(member) {
             return None;
         }
         let sent_ms = wall_clock().0;
         let deadline = Instant::now() + TIMEOUT.min(self.base.process.config().election_timeout);
-        let response = self.base.links.request(member, RequestKind::Status, &[], deadline).await?;
+        let body = request.encode_to_vec();
+        let response =
+            self.base.links.request(member, RequestKind::Status, &body, deadline).await?;
         // An empty response means "unsupported", but would decode as a status of all zeros.
         let status = if response.is_empty() { None } else { MemberStatus::decode(response).ok() };
         let clock = status.as_ref().map_or(0, |status| status.clock);
         Some(PeerStatus { clock_ahead_ms: clock_ahead(clock, sent_ms, wall_clock().0), status })
     }
 
-    pub(crate) async fn encoded_status(self: &Arc<Self>) -> Option<Bytes> {
-        Some(self.local_status().await.encode_to_vec().into())
+    /// Responds to another member's [`Self::status_of`].
+    pub(crate) async fn encoded_status(self: &Arc<Self>, request: Bytes) -> Option<Bytes> {
+        let request = MembersRequest::decode(request).ok()?;
+        Some(self.respond(request).await.encode_to_vec().into())
+    }
+
+    async fn respond(self: &Arc<Self>, request: MembersRequest) -> MemberStatus {
+        if request.check_moved_directories {
+            self.moved_check.begin(&self.base);
+        }
+        self.local_status().await
     }
 
     fn read_status(&self, thread: &mut Unlocked) -> MemberStatus {
@@ -333,7 +350,7 @@ impl Inspector {
             lineage: lineage.encode(),
             ancestry: ancestry.into(),
             other_timelines: self.other_timelines(),
-            moved_directories: self.disk_usage.moved.lock().clone(),
+            moved_directories: self.moved_directories(),
             evicted_connections: self.evicted_connections(),
             slow_syncs: self.base.process.disk_times().log.recent_syncs.slow(),
             keys_memory_bytes: memory.keys_bytes,
@@ -354,6 +371,11 @@ impl Inspector {
             repaired_values: self.repaired_values(),
             is_out_of_inodes: self.disk_usage.is_out_of_inodes.load(Relaxed),
         }
+    }
+
+    fn moved_directories(&self) -> Vec<MovedDirectory> {
+        let moved = self.disk_usage.moved.lock().clone();
+        moved.iter().map(|(path, bytes)| self.moved_check.describe(path, *bytes)).collect()
     }
 
     fn audit_log_status(&self) -> Option<AuditLogStatus> {

@@ -55,6 +55,7 @@ mod long_reads;
 mod member;
 mod members;
 pub mod metrics;
+mod moved_check;
 mod mutex;
 mod node;
 mod open;

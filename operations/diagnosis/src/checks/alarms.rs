@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_proto::inspect::{Alarm, Finding, Member, MemberStatus, Severity};
+use quorate_proto::size::size;
 use quorate_store::{AlarmBy, AlarmKind};
 
 use crate::cluster::Cluster;
@@ -29,8 +30,9 @@ pub(crate) fn explain(
     let alarms = raised.iter().map(|(alarm, by)| {
         let member = members.iter().find(|member| member.id == alarm.member);
         let status = member.and_then(|member| member.status.as_ref());
+        let old_files = status.and_then(advise_on_old_files);
         let (name, (cause, action)) = match alarm.kind {
-            AlarmKind::NoSpace => ("NOSPACE", no_space(*by, status)),
+            AlarmKind::NoSpace => ("NOSPACE", no_space(*by, status, old_files.as_deref())),
             AlarmKind::Corrupt if *by == AlarmBy::Client => ("CORRUPT", CORRUPT_BY_CLIENT),
             AlarmKind::Corrupt => ("CORRUPT", CORRUPT),
         };
@@ -60,7 +62,24 @@ const CORRUPT_BY_CLIENT: (&str, &str) = (
 pub(super) const FREE_INODES: &str = "delete unneeded files of other programs on the data volume \
     (`df -i` shows its inodes), or expand it; the member then recovers automatically";
 
-fn no_space(by: AlarmBy, status: Option<&MemberStatus>) -> (&'static str, &'static str) {
+/// The advice for a full disk, if the files of earlier members take a notable part of it.
+pub(super) fn advise_on_old_files(status: &MemberStatus) -> Option<String> {
+    let bytes: u64 = status.moved_directories.iter().map(|directory| directory.bytes).sum();
+    (bytes > status.db_size / 10).then(|| {
+        format!(
+            "the folders removed-* in its data directory take {}. Delete those that `quoratectl \
+             doctor` calls safe, move the others to another disk, or expand this one",
+            size(bytes)
+        )
+    })
+}
+
+/// `old_files` is from [`advise_on_old_files`].
+fn no_space<'a>(
+    by: AlarmBy,
+    status: Option<&MemberStatus>,
+    old_files: Option<&'a str>,
+) -> (&'static str, &'a str) {
     // The alarm does not record which resource ran out, but the member's status does.
     match (by, status) {
         (AlarmBy::Client, _) => (
@@ -73,8 +92,10 @@ fn no_space(by: AlarmBy, status: Option<&MemberStatus>) -> (&'static str, &'stat
         ),
         (AlarmBy::Member, Some(status)) if status.is_disk_short => (
             "the disk is full, so writes that need space are rejected",
-            "delete keys (`quoratectl du` shows what is using space), free up other \
-             space on the data disk, or expand the disk; the alarm then clears automatically",
+            old_files.unwrap_or(
+                "delete keys (`quoratectl du` shows what is using space), free up other space on \
+                 the data disk, or expand the disk; the alarm then clears automatically",
+            ),
         ),
         (AlarmBy::Member, Some(status)) if status.is_memory_short => (
             "keys, leases and users exceed the member's memory, so writes that need space \

@@ -3,7 +3,7 @@
 use quorate_proto::inspect::{Certificate, Finding, Member, MemberStatus, Severity};
 use quorate_proto::size::size;
 
-use super::alarms::FREE_INODES;
+use super::alarms::{FREE_INODES, advise_on_old_files};
 use super::work;
 use crate::cluster::{Cluster, Names};
 use crate::finding::Check;
@@ -221,9 +221,11 @@ impl Report<'_> {
             let finding = Check::FreeDiskSpace.finding(Severity::Error, problem, FREE_INODES);
             return (!self.has_space_alarm()).then_some(finding);
         }
-        let action = "delete keys, free up space on the data volume, or expand the \
-                      volume. When the disk is full, history is compacted early; if that is not \
-                      enough, writes are rejected";
+        let old_files = advise_on_old_files(status);
+        let action = old_files.as_deref().unwrap_or(
+            "delete keys, free up space on the data volume, or expand the volume. When the disk is \
+             full, history is compacted early; if that is not enough, writes are rejected",
+        );
         if status.is_disk_short {
             let problem = format!("{} is out of disk space", self.name);
             let finding = Check::FreeDiskSpace.finding(Severity::Error, problem, action);

@@ -41,9 +41,10 @@ pub fn moved(path: &Path) -> Vec<String> {
     })
 }
 
-/// The paths of these subdirectories, and the disk space that their files take, in bytes.
-pub(crate) fn moved_sizes(path: &Path) -> impl Iterator<Item = (PathBuf, u64)> {
-    moved(path).into_iter().map(move |name| {
+/// The absolute paths of these subdirectories, and the disk space of their files, in bytes.
+pub fn moved_sizes(path: &Path) -> impl Iterator<Item = (PathBuf, u64)> {
+    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    moved(&path).into_iter().map(move |name| {
         let files = fs::read_dir(path.join(&name)).into_iter().flatten().flatten();
         let sizes = files.filter_map(|file| Some(file.metadata().ok()?.blocks() * 512));
         (path.join(name), sizes.sum())

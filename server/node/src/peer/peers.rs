@@ -83,7 +83,7 @@ impl Peers {
         let number = read.u64().ok()?;
         let code = read.u8().ok()?;
         let response = match RequestKind::from_code(code) {
-            Some(RequestKind::Status) => self.inspector.encoded_status().await,
+            Some(RequestKind::Status) => self.inspector.encoded_status(read.rest()).await,
             Some(RequestKind::Activity) => Some(self.activity.respond(read.rest())?),
             Some(RequestKind::CloseClient) => {
                 Some(self.activity.respond_to_close(read.u64().ok()?).await)

@@ -129,4 +129,6 @@ fn doctor_lists_directories_that_were_moved_aside() {
         let output = member.ctl(&["doctor", SKIP_DISK]);
         output.code == Some(0) && output.text.contains(&note)
     });
+    let text = member.ctl(&["doctor", SKIP_DISK]).text;
+    assert!(text.contains("not proven safe") && !text.contains("rm -r"), "{text}");
 }

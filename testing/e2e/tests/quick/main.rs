@@ -26,6 +26,8 @@ mod locks;
 mod logout;
 #[cfg(target_os = "linux")]
 mod no_fsync;
+#[cfg(target_os = "linux")]
+mod old_files;
 mod older_backup;
 mod older_peer;
 #[cfg(target_os = "linux")]

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use quorate_log::{Identity, scan};
-use quorate_member::{Committed, DiskValues, Fence, Opened, has_no_state};
+use quorate_member::{Committed, DiskValues, Fence, MovedWrites, Opened, has_no_state};
 use quorate_rescue::{Items, Outcome};
 use quorate_store::{Command, Operation, ValueAt, Values as _};
 
@@ -192,10 +192,23 @@ impl Site {
                 self.describe()
             );
         }
+        leader.into_iter().for_each(|leader| self.check_moved_directories(leader));
         let disks = self.hosts.iter().flat_map(|host| host.moved.iter().chain([&host.node.disk]));
         let existing: Keys = disks.flat_map(|disk| self.keys_on(disk, true)).collect();
         let missing = &(&promise.kept - &existing) - &served.unwrap_or_default();
         assert!(missing.is_empty(), "P11, ADVICE-1: the last copy of {missing:?} was destroyed");
+    }
+
+    fn check_moved_directories(&self, leader: usize) {
+        let state_machine = &self.hosts[leader].member().state_machine;
+        let served = keys_of(state_machine);
+        for disk in self.hosts.iter().flat_map(|host| &host.moved) {
+            let Ok(writes) = MovedWrites::read(&disk.survivors(Crash::Clean)) else { continue };
+            if writes.are_in(state_machine.ancestry()) {
+                let missing = &(&self.keys_on(disk, true) | &logged_keys(disk)) - &served;
+                assert!(missing.is_empty(), "MOVED-1: a directory with {missing:?} counts as safe");
+            }
+        }
     }
 }
 

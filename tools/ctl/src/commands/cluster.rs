@@ -80,7 +80,7 @@ fn print_report(context: &Context, report: &Report) -> Result<(), Failure> {
 
 /// Sets the size. With a timeout, also waits until the cluster has it.
 async fn resize(context: &Context, size: u32, timeout: Option<Duration>) -> Result<(), Failure> {
-    let before = context.inspect(MembersRequest {}).await?;
+    let before = context.inspect(MembersRequest::default()).await?;
     let response = context.inspect(ResizeRequest { size }).await?;
     let Some(timeout) = timeout else {
         return context
@@ -99,10 +99,10 @@ async fn resize(context: &Context, size: u32, timeout: Option<Duration>) -> Resu
     };
     let began = Instant::now();
     loop {
-        let mut status = context.inspect(MembersRequest {}).await;
+        let mut status = context.inspect(MembersRequest::default()).await;
         for other in &others {
             if status.is_err() {
-                status = other.read(MembersRequest {}).await.or(status);
+                status = other.read(MembersRequest::default()).await.or(status);
             }
         }
         match status {

@@ -1,6 +1,7 @@
 //! Prints the findings of the members, and adds what only a client can see.
 
 mod foreign;
+mod moved;
 
 use std::time::SystemTime;
 
@@ -17,7 +18,7 @@ use serde_json::json;
 
 use super::report::{Report, describe, explain_login};
 use crate::context::Context;
-use crate::print::{Format, Printer, size};
+use crate::print::{Format, Printer};
 
 /// The checks that need members that report their own findings.
 const NEEDS_QUORATE: [Check; 11] = [
@@ -108,12 +109,8 @@ async fn examine_report(mut report: Report) -> Examination {
             Err(_) => {}
         }
     }
-    Examination {
-        findings: report.findings,
-        notes: moved_directories(&report.cluster),
-        cluster: report.cluster,
-        skip_reason: None,
-    }
+    let notes = moved::describe(&moved::check(&report).await);
+    Examination { findings: report.findings, notes, cluster: report.cluster, skip_reason: None }
 }
 
 /// The finding for a member that responds only to its peers.
@@ -138,23 +135,6 @@ fn client_certificates(client: &Client) -> impl Iterator<Item = Finding> {
         };
         certificate_expiry("this client", &certificate)
     })
-}
-
-/// Describes the directories that servers have moved aside. They are no problem.
-fn moved_directories(cluster: &MembersResponse) -> Vec<String> {
-    let mut notes = Vec::new();
-    for member in &cluster.members {
-        for directory in member.status.iter().flat_map(|status| &status.moved_directories) {
-            notes.push(format!(
-                "{} keeps {} ({}): its files from before a rejoin, a repair or a rescue. They may \
-                 have writes that the cluster lacks; a rescue reads them",
-                member_name(member),
-                directory.path,
-                size(directory.bytes)
-            ));
-        }
-    }
-    notes
 }
 
 impl Examination {

@@ -187,7 +187,7 @@ async fn add(context: &Context, name: &str, request: MemberAddRequest) -> Result
 async fn remove(Context { client, print }: &Context, id: u64) -> Result<(), Failure> {
     // Ask first, because the only endpoint may be the removed member. Only a `--join` cluster has
     // a size, and it always has a secret. etcd refuses the request.
-    let cluster = client.read(MembersRequest {}).await;
+    let cluster = client.read(MembersRequest::default()).await;
     let may_have_join_secret = match cluster {
         Ok(cluster) => cluster.size > 0,
         Err(error) => error.reason() != Some(Reason::UnknownMethod),

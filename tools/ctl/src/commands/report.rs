@@ -38,7 +38,8 @@ impl Report {
     /// Writes nothing to the cluster.
     pub(super) async fn fetch(client: &Client) -> Result<Self, Error> {
         let client = without_token(client)?;
-        let (cluster, responses) = tokio::join!(client.read(MembersRequest {}), ask_each(&client));
+        let (cluster, responses) =
+            tokio::join!(client.read(MembersRequest::default()), ask_each(&client));
         let cluster = cluster?;
         if let Some(problem) = compare(&responses) {
             let finding = split_brain(problem, &local_rescue_command(&cluster));
@@ -69,7 +70,7 @@ impl Report {
     /// Checks that the member itself responds at its advertised URLs.
     pub(super) async fn probe(&self, member: &Member) -> Result<(), Failure> {
         let client = member_client(self.client.settings(), &member.client_urls)?;
-        let header = client.read(MembersRequest {}).await?.header.unwrap_or_default();
+        let header = client.read(MembersRequest::default()).await?.header.unwrap_or_default();
         let cluster_id = self.cluster.header.unwrap_or_default().cluster_id;
         if header.member_id != member.id || header.cluster_id != cluster_id {
             return Err(Failure::error(WRONG_MEMBER));
@@ -138,7 +139,7 @@ fn has_leader(cluster: &MembersResponse) -> bool {
 /// seconds, but that check can take three election timeouts.
 async fn await_verdict(client: &Client, mut cluster: MembersResponse) -> MembersResponse {
     for _ in 0..verdict_retries(&cluster) {
-        match client.read(MembersRequest {}).await {
+        match client.read(MembersRequest::default()).await {
             Ok(response) if view_rank(&response) >= view_rank(&cluster) => cluster = response,
             Ok(_) | Err(_) => break,
         }
@@ -186,7 +187,7 @@ async fn ask_each(client: &Client) -> Vec<(String, MembersResponse)> {
     }
     let responses = settings.endpoints.iter().map(async |endpoint| {
         let member = client.member(endpoint).ok()?.with_timeout(settings.dial_timeout);
-        Some((endpoint.clone(), member.read(MembersRequest {}).await.ok()?))
+        Some((endpoint.clone(), member.read(MembersRequest::default()).await.ok()?))
     });
     join_all(responses).await.into_iter().flatten().collect()
 }

@@ -114,7 +114,7 @@ async fn complete_statuses(report: &mut Report) {
     let incomplete = members.filter(|member| member.is_reachable && max_format(member) == 0);
     let requests = incomplete.map(async |member| {
         let client = member_client(settings, &member.client_urls).ok()?;
-        let members = client.read(MembersRequest {}).await.ok()?.members;
+        let members = client.read(MembersRequest::default()).await.ok()?.members;
         member.status = Some(members.into_iter().find(|other| other.id == member.id)?.status?);
         Some(())
     });

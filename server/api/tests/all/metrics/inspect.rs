@@ -40,7 +40,7 @@ fn a_member_reports_the_others_also_those_that_do_not_respond() {
         // A leader does not imply that the followers are connected, or have published their names.
         let response = timeout(TIMEOUT, async {
             loop {
-                let response = inspect.members(MembersRequest {}).await;
+                let response = inspect.members(MembersRequest::default()).await;
                 let response = response.expect("the members").into_inner();
                 let mut members = response.members.iter();
                 if members.all(|member| member.is_reachable && !member.name.is_empty()) {
@@ -64,7 +64,7 @@ fn a_member_reports_the_others_also_those_that_do_not_respond() {
         let stopped = cluster.members.remove((follower + 1) % 3);
         let id = stopped.node.member_id();
         stopped.stop().await;
-        let response = inspect.members(MembersRequest {}).await;
+        let response = inspect.members(MembersRequest::default()).await;
         let members = response.expect("the members").into_inner().members;
         for member in members {
             assert_eq!(member.is_reachable, member.id != id);
@@ -314,7 +314,7 @@ fn users_see_the_keys_that_they_may_read_and_only_root_sees_clients() {
             inspect.usage(by(&ann, below(""))).await.map(drop),
             inspect.writes(by(&ann, WritesRequest::default())).await.map(drop),
             inspect.revisions(by(&ann, history("b"))).await.map(drop),
-            inspect.members(by(&ann, MembersRequest {})).await.map(drop),
+            inspect.members(by(&ann, MembersRequest::default())).await.map(drop),
             inspect.watches(by(&ann, WatchesRequest::default())).await.map(drop),
             inspect.close_client(by(&ann, CloseClientRequest::default())).await.map(drop),
         ];
