@@ -11,8 +11,8 @@
 //! No failure here stops the uploads, because a store may refuse all overwrites.
 //!
 //! FOLDER-4: while a cluster has a leader that reaches the store, the result of a survey changes
-//!     within each [`WriterConfig::heartbeat_interval`], also in an earlier build. The fallback
-//!     takes [`OVERDUE_HEARTBEATS`] intervals.
+//!     within each [`WriterConfig::heartbeat_interval`], also in an earlier build. That takes
+//!     one round more after a full copy, and [`OVERDUE_HEARTBEATS`] intervals with the fallback.
 //! RECORD-1: a process never writes a name in an object store twice within one
 //!     [`WriterConfig::upload_interval`].
 //! RECORD-2: with end markers and without faults, a leader overwrites the record only after its

@@ -34,7 +34,8 @@ impl BackupWorld {
         for _ in 0..3 {
             let survey = self.survey();
             let earlier_survey = self.earlier_survey();
-            self.run_rounds(HEARTBEAT_ROUNDS);
+            // A full copy may have shown its entry a round before the upload.
+            self.run_rounds(HEARTBEAT_ROUNDS + 1);
             assert_ne!(survey, self.survey(), "FOLDER-4: an idle cluster looks dead");
             assert_ne!(earlier_survey, self.earlier_survey(), "FOLDER-4: in an earlier build");
         }
@@ -76,11 +77,11 @@ impl BackupWorld {
         self.stats.refused_records += 1;
     }
 
-    /// The last name in a folder of the audited timeline.
-    pub(super) fn last_object(&self, folder: &str) -> Option<String> {
+    /// The names of the end markers in the audited timeline, oldest first.
+    pub(super) fn end_markers(&self) -> Vec<String> {
         let bucket = self.bucket.borrow();
-        let prefix = bucket.prefix(folder);
-        bucket.objects.keys().rfind(|name| name.starts_with(&prefix)).cloned()
+        let prefix = bucket.prefix("ends");
+        bucket.objects.keys().filter(|name| name.starts_with(&prefix)).cloned().collect()
     }
 
     /// A restore notices that the upload of one more write is missing (BACKUP-3).

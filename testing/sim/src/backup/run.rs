@@ -246,7 +246,7 @@ impl BackupWorld {
         // A write of an end marker that has failed breaks the chain of their names.
         self.write_marker(cluster);
         self.catch_up();
-        let last_end_marker = self.last_object("ends").unwrap_or_default();
+        let last_end_marker = self.end_markers().pop();
         self.write_marker(cluster);
         let index = self.histories[cluster].last_index();
         self.catch_up();
@@ -255,7 +255,9 @@ impl BackupWorld {
         self.promises.clear();
         self.is_location_used = false;
         self.bucket.borrow_mut().unlisted_from = Some(index);
-        self.bucket.borrow_mut().last_listed_marker = Some(last_end_marker);
+        // A short retention may have deleted that marker, and the chain with it.
+        let oldest_end_marker = self.end_markers().into_iter().next();
+        self.bucket.borrow_mut().last_listed_marker = last_end_marker.max(oldest_end_marker);
         let catalog = self.repository().catalog().expect("no faults");
         let restored = self.restore(&catalog, RecoveryTarget::Latest);
         assert!(restored.is_err(), "BACKUP-3: {restored:?} lacks entry {index}");
