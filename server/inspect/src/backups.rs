@@ -1,15 +1,16 @@
 //! Lists and verifies the backups for clients, which need neither the credentials of the repository
 //! nor its key.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quorate_api::grpc::status;
-use quorate_backup::{BackupError, Point};
+use quorate_backup::{BackupError, Download, Point};
 use quorate_backup_io::{Location, ReserveMemory};
 use quorate_node::{MemoryBudget, Node};
 use quorate_proto::inspect::{
-    BackupCopy, BackupPeriod, BackupPeriodsResponse, BackupsRequest, BackupsResponse,
+    BackupCopy, BackupPeriod, BackupPeriodsResponse, BackupProgress, BackupsRequest,
+    BackupsResponse,
 };
 use quorate_store::{Ancestry, Store};
 use tokio::sync::Semaphore;
@@ -20,6 +21,8 @@ use crate::handlers::InspectApi;
 
 /// A trial restore needs as much memory as the member's own state, so requests take turns.
 static TURN: Semaphore = Semaphore::const_new(1);
+/// How far the request that has the turn is, if it verifies the backup.
+static PROGRESS: Mutex<Option<Download>> = Mutex::new(None);
 
 /// The buffers of a trial restore for a frame and for a batch of its log, in bytes.
 const TRIAL_BUFFER_BYTES: u64 = 2 << 20;
@@ -53,6 +56,15 @@ impl InspectApi<'_> {
                 "continuous backup is off on this member: start all members with --backup-to";
             return Err(Status::failed_precondition(reason));
         };
+        if request.progress {
+            let progress = progress().map(|download| BackupProgress {
+                action: download.action().to_owned(),
+                bytes: download.bytes,
+                total_bytes: download.total_bytes,
+            });
+            let header = self.api.latest_header();
+            return Ok(BackupsResponse { header, progress, ..BackupsResponse::default() });
+        }
         // That would also accept future gaps.
         let last_index = self.api.node.cluster().status().committed;
         if request.acknowledge.is_some_and(|gap| gap.first_index > last_index + 1) {
@@ -112,7 +124,13 @@ fn read(
         node.backups().acknowledge_gap(location, ancestry, gap)?;
     }
     let (catalog, restored_revision, problems) = if request.verify {
-        let verified = node.backups().verify_backup(location, ancestry, reserve.clone())?;
+        let verified =
+            node.backups().verify_backup(location, ancestry, reserve.clone(), |download| {
+                *progress() = Some(download);
+                Ok(())
+            });
+        *progress() = None;
+        let verified = verified?;
         (verified.catalog, verified.revision, verified.problems)
     } else {
         (location.open_reserving(reserve.clone())?.of_cluster(ancestry)?.catalog()?, 0, Vec::new())
@@ -144,5 +162,10 @@ fn read(
         periods,
         restored_revision,
         problems,
+        progress: None,
     })
+}
+
+fn progress() -> MutexGuard<'static, Option<Download>> {
+    PROGRESS.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -15,7 +15,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use quorate_backup::{
-    Backlog, BackupError, Event, GapId, MemberRole, Progress, Verified, WriterStatus,
+    Backlog, BackupError, Download, Event, GapId, MemberRole, Progress, Verified, WriterStatus,
 };
 use quorate_backup_io::{Location, ReserveMemory, ScratchDisk};
 use quorate_member::BackupNotice;
@@ -120,12 +120,13 @@ impl Backups {
         location: &Location,
         ancestry: &Ancestry,
         reserve: ReserveMemory,
+        observe: impl Fn(Download) -> Result<(), BackupError> + 'static,
     ) -> Result<Verified, BackupError> {
         location.check_key()?;
         let mut journal = ScratchDisk::journal()?;
         // Read this before listing the backup, or a concurrent upload would look like missing data.
         let uploaded = self.progress.lock().uploaded();
-        let repository = location.open_reserving(reserve)?.of_cluster(ancestry)?;
+        let repository = location.open_reserving(reserve)?.of_cluster(ancestry)?.observed(observe);
         let mut verified = quorate_backup::verify(&repository, &mut journal)?;
         if !verified.problems.is_empty() {
             self.notify(Event::Damaged(verified.intact_from));

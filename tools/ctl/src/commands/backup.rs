@@ -1,7 +1,7 @@
 use std::time::{Duration, Instant};
 
 use quorate_client::cli::failure::Failure;
-use quorate_client::cli::progress::duration;
+use quorate_client::cli::progress::{Progress, duration};
 use quorate_client::{Client, Settings};
 use quorate_diagnosis::Check;
 use quorate_proto::etcdserverpb::StatusRequest;
@@ -21,6 +21,8 @@ const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the leader may take to find an acknowledgement that another member has written.
 const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How often a command asks how far the verification is.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Inspect and verify the continuous backup.
 ///
@@ -133,8 +135,12 @@ async fn list(context: &Context, report: &Report) -> Result<Vec<String>, Failure
 }
 
 async fn verify(context: &Context, report: &Report) -> Result<Vec<String>, Failure> {
-    let response =
-        request(context, report, BackupsRequest { verify: true, ..Default::default() }).await?;
+    let client = connect(context, report).await?;
+    let request = BackupsRequest { verify: true, ..BackupsRequest::default() };
+    let response = tokio::select! {
+        response = client.request(request, false) => response?,
+        never = show_progress(&client) => never,
+    };
     context.print.response(&response, |out| show(&response, out))?;
     let backup = leader_backup(report);
     let uploaded = backup.as_ref().map_or(0, |backup| backup.revision);
@@ -158,6 +164,24 @@ async fn verify(context: &Context, report: &Report) -> Result<Vec<String>, Failu
     Ok([findings(report), problems].concat())
 }
 
+/// Shows on standard error how far the member is in verifying the backup.
+async fn show_progress(client: &Client) -> ! {
+    let action = "verifying the backup";
+    let mut line = Progress::new(action);
+    let began = Instant::now();
+    loop {
+        tokio::time::sleep(PROGRESS_INTERVAL).await;
+        // A member of an earlier version responds only after the verification.
+        let request = BackupsRequest { progress: true, ..BackupsRequest::default() };
+        match client.request(request, false).await.ok().and_then(|response| response.progress) {
+            Some(progress) if progress.bytes < progress.total_bytes => {
+                line.transfer(&progress.action, progress.bytes, progress.total_bytes);
+            }
+            _ => line.report(|| format!("{action} ({})", duration(began.elapsed().as_secs()))),
+        }
+    }
+}
+
 async fn acknowledge(context: &Context, report: &Report) -> Result<(), Failure> {
     let backup = leader_backup(report)?;
     if ignores_gaps(backup) {
@@ -171,8 +195,8 @@ async fn acknowledge(context: &Context, report: &Report) -> Result<(), Failure> 
         }
         return context.print.response(backup, |out| out.line("there is no gap to acknowledge"));
     };
-    request(context, report, BackupsRequest { acknowledge: Some(gap), ..Default::default() })
-        .await?;
+    let acknowledgement = BackupsRequest { acknowledge: Some(gap), ..BackupsRequest::default() };
+    request(context, report, acknowledgement).await?;
     let is_reported = |backup: &BackupStatus| backup.gap == Some(gap);
     let later = fetch_while(context, ACKNOWLEDGEMENT_TIMEOUT, is_reported).await?;
     if is_reported(leader_backup(&later)?) {
@@ -185,12 +209,16 @@ async fn acknowledge(context: &Context, report: &Report) -> Result<(), Failure> 
         .response(&gap, |out| out.line(format_args!("acknowledged: {}", backup.lost_points)))
 }
 
-/// Prefers the leader, which replaces a backup that it finds damaged.
 async fn request(
     context: &Context,
     report: &Report,
     request: BackupsRequest,
 ) -> Result<BackupsResponse, Failure> {
+    Ok(connect(context, report).await?.request(request, false).await?)
+}
+
+/// Prefers the leader, which replaces a backup that it finds damaged.
+async fn connect(context: &Context, report: &Report) -> Result<Client, Failure> {
     let mut settings = context.client.settings().clone();
     if let Ok((leader, _)) = leader(report) {
         let direct = Settings { endpoints: leader.client_urls.clone(), ..settings.clone() };
@@ -201,8 +229,7 @@ async fn request(
             settings = direct;
         }
     }
-    let client = with_min_timeout(&Client::new(settings)?, TIMEOUT).await?;
-    Ok(client.request(request, false).await?)
+    with_min_timeout(&Client::new(settings)?, TIMEOUT).await
 }
 
 async fn status(context: &Context, report: &Report) -> Result<Vec<String>, Failure> {
