@@ -55,6 +55,7 @@ mod restoration;
 mod revisions;
 mod server;
 mod source;
+mod step;
 mod survey;
 mod timeline;
 mod voters;
@@ -69,6 +70,7 @@ pub use rescue::{Outcome, rescue};
 pub use restoration::{Past, Restoration, RestoreSettings};
 pub use revisions::{ClockIsBehind, REVISION_BUMP, ReusedRevisions};
 pub use server::{Activity, Host, Request, Transport, proof, respond};
+pub use step::Step;
 pub use survey::{Mode, Options, Settings, Site};
 
 #[cfg(test)]

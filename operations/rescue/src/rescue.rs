@@ -13,6 +13,7 @@ use quorate_store::{ClusterSize, MemberInfo, Timeline, TimelineId};
 use crate::plan::{Plan, Planner, Refusal};
 use crate::rebuild::Rebuilt;
 use crate::server::{Activity, ChangedServer};
+use crate::step::Step;
 use crate::survey::{Mode, Options, Settings, Site, Survey, Survivor};
 use crate::timeline::FoundTimeline;
 use crate::{ClusterId, FirstState, NewCluster, NewMember, WriteError};
@@ -51,6 +52,7 @@ pub fn rescue(
     options: &Options,
 ) -> Result<Outcome, WriteError> {
     check_backup_location(settings, options)?;
+    site.report(if options.applies { Step::Checking } else { Step::Planning });
     let mut fenced = BTreeSet::new();
     attempt(site, settings, options, &mut fenced).map_err(|error| {
         let names = fenced.into_iter().collect::<Vec<_>>().join(", ");
@@ -106,6 +108,7 @@ fn attempt(
             unfenced.clear();
         }
         if unfenced.is_empty() {
+            site.report(Step::Writing);
             let timeline = timelines.swap_remove(chosen);
             drop(timelines);
             let cluster = write(site, settings, options, &fence, &survey, &plan, timeline)?;
@@ -114,6 +117,7 @@ fn attempt(
         // Of two rescues at once, only the one that fences the first server continues.
         unfenced.sort_by_key(|survivor| (&survivor.server.name, survivor.server.process));
         for survivor in unfenced {
+            site.report(Step::Stopping(survivor.server.name.clone()));
             let is_final = !plan.leaves_cluster_running;
             let last_entry = is_final.then(|| survivor.last_rescued_entry(&timelines, chosen));
             survivor.stop(site, &Fence { last_entry, ..fence.clone() })?;
@@ -122,6 +126,7 @@ fn attempt(
         let is_stopped =
             |url: &&String| survey.server_at(url).is_some_and(|at| plan.stopping.contains(&at));
         fenced_urls.extend(survey.contacts.keys().filter(is_stopped).cloned());
+        site.report(Step::Rereading);
     }
     Err("further servers keep appearing".into())
 }

@@ -13,6 +13,7 @@ use crate::given::{self, RestoredPoint, download_point, has_no_data};
 use crate::rebuild::Replay;
 use crate::server::{Activity, ChangedServer, Client, Server, Transport, proof};
 use crate::source::{Source, Summary};
+use crate::step::Step;
 use crate::timeline::{FoundTimeline, committed_past, is_same_cluster, timelines};
 use crate::{NewCluster, NewMember, WriteError, backups};
 
@@ -47,6 +48,9 @@ pub trait Site {
     /// # Errors
     /// Those of the disk.
     fn scratch(&mut self) -> Result<Journal<Self::Scratch>, LogError>;
+
+    /// Shows the operator that a step begins.
+    fn report(&mut self, step: Step);
 
     /// Lets a fraction of a second pass.
     fn pause(&mut self);

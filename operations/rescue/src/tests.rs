@@ -105,6 +105,8 @@ impl Site for MemorySite {
         Ok(Journal::open(disk, identity.directory, log_config(), None)?.0)
     }
 
+    fn report(&mut self, _: crate::Step) {}
+
     fn pause(&mut self) {}
 
     fn install(

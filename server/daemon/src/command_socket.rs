@@ -85,10 +85,20 @@ impl Connection {
     pub(crate) fn send(&self, message: &impl Wire) -> io::Result<()> {
         let mut bytes = Vec::new();
         message.encode(&mut bytes);
-        (&self.0).write_all(&[&(bytes.len() as u64).to_le_bytes(), &bytes[..]].concat())
+        let frame = [&(bytes.len() as u64).to_le_bytes(), &bytes[..]].concat();
+        (&self.0).write_all(&frame).inspect_err(|_| self.close())
     }
 
     pub(crate) fn receive<T: Wire>(&self) -> io::Result<T> {
+        self.read_frame().inspect_err(|_| self.close())
+    }
+
+    /// After a timeout, a late reply must not pass for the reply to the next message.
+    fn close(&self) {
+        let _ = self.0.shutdown(std::net::Shutdown::Both);
+    }
+
+    fn read_frame<T: Wire>(&self) -> io::Result<T> {
         let mut length = [0; 8];
         (&self.0).read_exact(&mut length).map_err(|error| match error.kind() {
             ErrorKind::WouldBlock => ErrorKind::TimedOut,

@@ -8,6 +8,7 @@
 //! Neither moves the files of a running member. It records its decision in the directory, and the
 //! server then restarts its member, as it would after a crash.
 
+mod caller;
 mod local;
 mod messages;
 mod site;
@@ -26,11 +27,13 @@ use quorate_net::tls::Tls;
 use quorate_node::data_dir::{self, aside};
 use quorate_node::disk::{DirLock, FsDisk};
 use quorate_proto::shell::quote_path;
-use quorate_rescue::{Given, Mode, Options, Outcome, Settings, Transport, WriteError, respond};
+use quorate_rescue::{Given, Mode, Options, Outcome, Settings, Step, WriteError};
 
+pub use self::caller::Observer;
+use self::caller::{Caller, LocalCaller, Reporter};
 pub(crate) use self::local::{LocalServer, MemberState};
 use self::messages::Message;
-pub use self::messages::{Response, Task};
+pub use self::messages::{Progress, Response, Task};
 use self::site::ServerSite;
 pub use self::site::normalize_location;
 use crate::command_socket::{self, Connection, Listener};
@@ -65,19 +68,21 @@ pub fn execute(
     root: &Path,
     task: &Task,
     given: Given<ScratchDisk>,
+    observer: &'static dyn Observer,
     read_config: impl FnOnce(&Options) -> Result<(Config, String), WriteError>,
 ) -> Result<Response, WriteError> {
     let path = layout::files(root).map_err(|error| error.to_string())?;
     let disk = FsDisk::open(&path)?;
+    let caller = LocalCaller { given, observer: Some(observer) };
     if let Some(server) = Connection::open(&disk)? {
-        let response = delegate(&server, task, &in_process(given))?;
+        let response = delegate(&server, task, &caller)?;
         for _ in (0..MAX_RESTART_CHECKS).take_while(|_| aside::is_moving(&path)) {
             sleep(RESTART_INTERVAL);
         }
         return Ok(response);
     }
     match task {
-        Task::Rescue(options) => rescue_stopped(root, &disk, options, given, read_config),
+        Task::Rescue(options) => rescue_stopped(root, &disk, options, caller, read_config),
         Task::MoveAside(may_create) => move_stopped(&disk, *may_create),
         Task::ResetRootPassword => {
             Err(format!("no server is using {}: start it first", root.display()).into())
@@ -86,7 +91,11 @@ pub fn execute(
 }
 
 /// Has a running server perform the task.
-fn delegate(server: &Connection, task: &Task, sources: &Transport) -> Result<Response, WriteError> {
+fn delegate(
+    server: &Connection,
+    task: &Task,
+    caller: &LocalCaller,
+) -> Result<Response, WriteError> {
     server.send(task)?;
     loop {
         let message = server.receive().map_err(|error| {
@@ -95,7 +104,8 @@ fn delegate(server: &Connection, task: &Task, sources: &Transport) -> Result<Res
         match message? {
             Message::Finished(response) => return Ok(response),
             Message::Failed(text) => return Err(text.into()),
-            Message::Read(request) => server.send(&sources(request.into())?)?,
+            Message::Read(request) => server.send(&caller.read(request)?)?,
+            Message::Progress(progress) => caller.report(progress)?,
         }
     }
 }
@@ -104,7 +114,7 @@ fn rescue_stopped(
     root: &Path,
     disk: &FsDisk,
     options: &Options,
-    given: Given<ScratchDisk>,
+    caller: LocalCaller,
     read_config: impl FnOnce(&Options) -> Result<(Config, String), WriteError>,
 ) -> Result<Response, WriteError> {
     let _lock =
@@ -122,7 +132,7 @@ fn rescue_stopped(
         let server = LocalServer::new(config, tls, None);
         server.set_member(MemberState::Stopped);
         let options = options.clone();
-        blocking(move || server.rescue(&options, in_process(given), Some(description))).await
+        blocking(move || server.rescue(&options, Rc::new(caller), Some(description))).await
     })?;
     if !outcome.is_ok() {
         return Ok(Response::Refused(text));
@@ -132,10 +142,6 @@ fn rescue_stopped(
     }
     aside::finish_interrupted(disk.path())?;
     Ok(Response::Done(text + "\nThe server is not running: start it."))
-}
-
-fn in_process(given: Given<ScratchDisk>) -> Transport {
-    Rc::new(move |request| Ok(respond(&given, request.into(), true).into()))
 }
 
 fn move_stopped(disk: &FsDisk, may_create: bool) -> Result<Response, WriteError> {
@@ -207,13 +213,7 @@ impl LocalServer {
     fn serve_command(self: &Arc<Self>, command: Connection) -> io::Result<()> {
         let task = command.greet()?;
         let command = Rc::new(command);
-        let connection = command.clone();
-        let sources = Rc::new(move |request: Vec<u8>| {
-            let sent = connection.send(&Message::Read(request.into()));
-            let reply = sent.and_then(|()| connection.receive());
-            reply.map_err(|error| format!("the command does not respond: {error}"))
-        });
-        let response = match self.perform(&task, sources) {
+        let response = match self.perform(&task, command.clone()) {
             Ok(response) => response,
             Err(error) => return command.send(&Message::Failed(error.to_string())),
         };
@@ -226,10 +226,14 @@ impl LocalServer {
         sent
     }
 
-    fn perform(self: &Arc<Self>, task: &Task, sources: Transport) -> Result<Response, WriteError> {
+    fn perform(
+        self: &Arc<Self>,
+        task: &Task,
+        caller: Rc<dyn Caller>,
+    ) -> Result<Response, WriteError> {
         match task {
             Task::Rescue(options) => {
-                let (outcome, text) = self.rescue(options, sources, None)?;
+                let (outcome, text) = self.rescue(options, caller, None)?;
                 Ok(match &outcome.cluster {
                     Some(cluster) => self.await_leader(cluster.id, text),
                     None if outcome.is_ok() => Response::Done(text),
@@ -268,16 +272,18 @@ impl LocalServer {
         let accepts_split_brain = self.config.member.force_despite_leader;
         let options = Options { applies: true, accepts_split_brain, ..Options::default() };
         let options = Options { mode: Mode::Flag, ..options };
-        blocking(move || self.rescue(&options, in_process(Given(Vec::new())), None)).await
+        let caller = LocalCaller { given: Given(Vec::new()), observer: None };
+        blocking(move || self.rescue(&options, Rc::new(caller), None)).await
     }
 
     fn rescue(
         self: &Arc<Self>,
         options: &Options,
-        sources: Transport,
+        caller: Rc<dyn Caller>,
         description: Option<String>,
     ) -> Result<(Outcome, String), WriteError> {
-        let mut site = ServerSite::new(self.clone(), sources);
+        let reporter = Reporter::new(caller);
+        let mut site = ServerSite::new(self.clone(), reporter.clone());
         let settings = site.settings(data_dir::flag_value(self.path()))?;
         let settings = Settings { description, ..settings };
         let outcome = quorate_rescue::rescue(&mut site, &settings, options)?;
@@ -285,6 +291,9 @@ impl LocalServer {
         if outcome.cluster.is_some() {
             tracing::warn!("{text}");
             self.restart();
+            if self.restarts.is_some() {
+                reporter.begin(Step::Starting);
+            }
         }
         Ok((outcome, text))
     }

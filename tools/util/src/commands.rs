@@ -3,11 +3,8 @@
 
 use std::error::Error;
 use std::path::Path;
-use std::sync::mpsc::{self, RecvTimeoutError};
-use std::time::Duration;
 
 use quorate_backup::Repository;
-use quorate_client::cli::progress::Progress;
 use quorate_daemon::rescue::Task;
 use quorate_daemon::restore::write;
 use quorate_daemon::{bootstrap, convert, layout};
@@ -27,7 +24,7 @@ use crate::output::{Done, named, note, print, print_lines};
 use crate::owner::{Owner, act_as_owner};
 use crate::rescue::perform;
 use crate::settings::{MEMBER_FLAGS, ServerSettings};
-use crate::{certificates, secret};
+use crate::{certificates, progress, secret};
 
 /// Executes a command and prints its result. `command_line` describes the whole program, for the
 /// completion scripts.
@@ -318,15 +315,7 @@ fn while_verifying<T>(
 ) -> Result<T, FileError> {
     std::thread::scope(|scope| {
         let verified = scope.spawn(|| etcd_files::verify(file, database.source(), check));
-        let (running, ended) = mpsc::channel::<()>();
-        scope.spawn(move || {
-            let mut progress = Progress::new("");
-            while ended.recv_timeout(Duration::from_millis(100)) == Err(RecvTimeoutError::Timeout) {
-                progress.transfer("restoring", database.bytes_read(), database.bytes());
-            }
-        });
-        let result = work();
-        drop(running);
+        let result = progress::during("restoring", || progress::while_reading(database, work));
         verified.join().expect("hashing does not panic").map(|()| result)
     })
 }

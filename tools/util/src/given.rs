@@ -11,11 +11,16 @@ use quorate_rescue::{Given, Options, WriteError, download, download_point, has_n
 
 use crate::output::note;
 use crate::owner::Owner;
+use crate::progress;
 
 const GIVE_UP_WRITES: &str = "To give them up, name the source to keep with --timeline";
 
 /// Turns each source into a directory, and adds what the backups show to the options.
 pub(crate) fn open(owner: &Owner, options: &mut Options) -> Result<Given<ScratchDisk>, WriteError> {
+    progress::during("reading --from", || open_all(owner, options))
+}
+
+fn open_all(owner: &Owner, options: &mut Options) -> Result<Given<ScratchDisk>, WriteError> {
     let key_file = options.key_file.as_ref().map(|path| KeyFile::new(path.into()));
     let mut directories = Vec::new();
     for from in options.from.clone() {
@@ -43,8 +48,10 @@ fn open_path(
     if owner.as_root(|| path.is_file()) {
         let database = owner.as_root(|| quorate_etcd_files::open(path, HashCheck::Required))?;
         let mut journal = ScratchDisk::journal()?;
-        Import::read(&database, None, &mut journal, false)?
-            .write(Vec::new(), Default::default())?;
+        progress::while_reading(&database, || {
+            Import::read(&database, None, &mut journal, false)?
+                .write(Vec::new(), Default::default())
+        })?;
         return Ok(Some(journal.disk().clone()));
     }
     owner.as_root(|| {
@@ -66,6 +73,10 @@ fn open_backup(
     options: &mut Options,
 ) -> Result<Vec<(String, ScratchDisk)>, WriteError> {
     let location = owner.open(&Location { url: url.to_owned(), key_file })?;
+    let location = location.observed(|download| {
+        progress::report(download.into());
+        Ok(())
+    });
     let choice = options.restore.and(options.timeline.as_ref()).and_then(|id| id.parse().ok());
     let timelines = location.timelines_for(choice)?;
     options.from_revision = options.from_revision.max(timelines.highest_revision());

@@ -62,7 +62,7 @@ pub fn print_lines(lines: impl IntoIterator<Item: Display>) -> Done {
 
 /// Prints a line to standard error; failures are ignored.
 pub fn note(text: impl Display) {
-    let _ = writeln!(io::stderr(), "quorate: {}", escape(text));
+    crate::progress::suspend(|| drop(writeln!(io::stderr(), "quorate: {}", escape(text))));
 }
 
 pub(crate) fn named(file: &Path, error: &dyn Display) -> String {

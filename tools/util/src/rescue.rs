@@ -7,10 +7,11 @@ use quorate_daemon::rescue::{Response, Task, execute};
 use quorate_rescue::{Given, Options};
 
 use crate::confirmation::Confirmation;
-use crate::given;
+use crate::observer::Terminal;
 use crate::output::{Done, print_lines};
 use crate::owner::act_as_owner;
 use crate::settings::ServerSettings;
+use crate::{given, progress};
 
 /// Bring back a cluster that has lost its quorum or has damaged data.
 ///
@@ -97,7 +98,9 @@ pub(crate) fn perform(data_dir: &Path, mut task: Task, settings: &ServerSettings
         Task::Rescue(options) => given::open(&owner, options).map_err(|error| error.to_string())?,
         Task::MoveAside(_) | Task::ResetRootPassword => Given(Vec::new()),
     };
-    let result = execute(&owner.dir, &task, given, |options| settings.for_rescue(&owner, options));
+    let result = progress::during("waiting for the server", || {
+        execute(&owner.dir, &task, given, &Terminal, |options| settings.for_rescue(&owner, options))
+    });
     match result.map_err(|error| error.to_string())? {
         Response::Done(text) => print_lines(text.lines()),
         Response::Refused(text) | Response::NotServing(text) => {

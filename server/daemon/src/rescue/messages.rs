@@ -3,7 +3,8 @@
 //! The command sends a [`Task`]. The server sends [`Message`]s until one has the result.
 
 use bytes::Bytes;
-use quorate_rescue::Options;
+use quorate_backup::Download;
+use quorate_rescue::{Options, Step};
 use quorate_store::wire;
 
 /// What a command asks for.
@@ -29,11 +30,49 @@ pub enum Response {
     NotServing(String),
 }
 
+/// How far a rescue is.
+#[derive(Clone, Debug)]
+pub enum Progress {
+    /// A step begins.
+    Step(Step),
+    /// The step waits for files whose total size is unknown.
+    Read {
+        /// The server or the flag that has them.
+        source: String,
+        /// What the step has read from all such sources.
+        bytes: u64,
+    },
+    /// The step reads a backup or a snapshot.
+    Transfer {
+        /// The label of its progress bar.
+        action: String,
+        /// What it has read so far.
+        bytes: u64,
+        /// An estimate; 0 during a listing.
+        total_bytes: u64,
+    },
+}
+
+impl Progress {
+    /// Whether it is a transfer that has not ended.
+    pub fn is_in_transfer(&self) -> bool {
+        matches!(self, Self::Transfer { bytes, total_bytes, .. } if bytes < total_bytes)
+    }
+}
+
+impl From<Download> for Progress {
+    fn from(download: Download) -> Self {
+        let Download { bytes, total_bytes, .. } = download;
+        Self::Transfer { action: download.action().to_owned(), bytes, total_bytes }
+    }
+}
+
 pub(super) enum Message {
     Finished(Response),
     Failed(String),
     /// A [`quorate_rescue::Request`] to the sources in `--from`. The command replies.
     Read(Bytes),
+    Progress(Progress),
 }
 
 wire! {
@@ -47,5 +86,17 @@ wire! {
     enum Response { 1 => Done(text), 2 => Refused(text), 3 => NotServing(text), } else "result"
 }
 wire! {
-    enum Message { 1 => Finished(response), 2 => Failed(text), 3 => Read(request), } else "message"
+    enum Message {
+        1 => Finished(response),
+        2 => Failed(text),
+        3 => Read(request),
+        4 => Progress(progress),
+    } else "message"
+}
+wire! {
+    enum Progress {
+        1 => Step(step),
+        2 => Read { source, bytes },
+        3 => Transfer { action, bytes, total_bytes },
+    } else "progress"
 }

@@ -26,6 +26,7 @@ use quorate_rescue::{
 };
 use tokio::time::timeout;
 
+use super::caller::Reporter;
 use super::local::{LocalServer, lock};
 use crate::bootstrap::client::Client;
 use crate::config::InitialCluster;
@@ -45,12 +46,12 @@ pub(super) struct ServerSite {
     server: Arc<LocalServer>,
     /// The URLs that have responded.
     known_urls: Rc<RefCell<BTreeSet<String>>>,
-    command: Transport,
+    reporter: Rc<Reporter>,
 }
 
 impl ServerSite {
-    pub(super) fn new(server: Arc<LocalServer>, command: Transport) -> Self {
-        Self { server, known_urls: Rc::default(), command }
+    pub(super) fn new(server: Arc<LocalServer>, reporter: Rc<Reporter>) -> Self {
+        Self { server, known_urls: Rc::default(), reporter }
     }
 
     pub(super) fn settings(&self, data_dir: String) -> Result<Settings, WriteError> {
@@ -101,14 +102,17 @@ impl Site for ServerSite {
 
     fn local(&mut self) -> Transport {
         let server = self.server.clone();
-        Rc::new(move |request| Ok(respond(&*server, request.into(), true).into()))
+        let transport: Transport =
+            Rc::new(move |request: Vec<u8>| Ok(respond(&*server, request.into(), true).into()));
+        self.reporter.observe("this server", transport)
     }
 
     fn remote(&mut self, url: &str) -> Transport {
         let server = self.server.clone();
         let known_urls = self.known_urls.clone();
+        let source = url;
         let url = url.to_owned();
-        Rc::new(move |request| {
+        let transport: Transport = Rc::new(move |request: Vec<u8>| {
             let client = Client(server.tls.clone());
             let request = Bytes::from(request);
             let limit =
@@ -127,7 +131,8 @@ impl Site for ServerSite {
                     Err(error) => return Err(error.to_string()),
                 }
             }
-        })
+        });
+        self.reporter.observe(source, transport)
     }
 
     fn probe(&mut self, urls: &[String]) -> Vec<Result<(), String>> {
@@ -151,15 +156,20 @@ impl Site for ServerSite {
     }
 
     fn backup(&mut self) -> Option<Result<Repository, BackupError>> {
-        self.server.config.member.backup.as_ref().map(|backup| backup.location.open())
+        let location = &self.server.config.member.backup.as_ref()?.location;
+        Some(location.open().map(|repository| self.reporter.observe_backup(repository)))
     }
 
     fn command(&mut self) -> Transport {
-        self.command.clone()
+        self.reporter.sources()
     }
 
     fn scratch(&mut self) -> Result<Journal<ScratchDisk>, LogError> {
         ScratchDisk::journal()
+    }
+
+    fn report(&mut self, step: quorate_rescue::Step) {
+        self.reporter.begin(step);
     }
 
     fn pause(&mut self) {

@@ -209,6 +209,8 @@ impl quorate_rescue::Site for Rescuer {
         self.0.site.borrow().scratch_journal()
     }
 
+    fn report(&mut self, _: quorate_rescue::Step) {}
+
     fn pause(&mut self) {
         let _ = self.0.step(true);
     }
