@@ -26,4 +26,4 @@ pub use pending_file::PendingFile;
 #[cfg(any(feature = "portable", not(target_os = "linux")))]
 pub use portable::*;
 pub use random::random;
-pub use shared::{Usage, effective_user, set_effective_user, sync_parents};
+pub use shared::{Usage, effective_user, ignores_signal, set_effective_user, sync_parents};

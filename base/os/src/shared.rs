@@ -55,6 +55,17 @@ pub fn effective_user() -> u32 {
     rustix::process::geteuid().as_raw()
 }
 
+/// Whether this process ignores the signal with this number, as it does SIGHUP under `nohup`.
+#[allow(unsafe_code)]
+pub fn ignores_signal(number: i32) -> bool {
+    // SAFETY: All zeros are a valid `sigaction`, and the call only writes to it.
+    unsafe {
+        let mut action: libc::sigaction = std::mem::zeroed();
+        libc::sigaction(number, std::ptr::null(), &raw mut action) == 0
+            && action.sa_sigaction == libc::SIG_IGN
+    }
+}
+
 /// Gives all threads the rights of this user and group, without further groups. A process that root
 /// has started can change them again.
 ///

@@ -490,6 +490,8 @@ bugs! {
     RescueKeepsRevisions,
     /// A rescue leaves the other survivors running.
     SkipsFence,
+    /// A rescue stops the servers although its command was cancelled.
+    IgnoresCancellation,
     /// A fenced member runs again after a restart.
     ForgetsFence,
     /// A member that returns after a rescue keeps running, although a peer has proved the rescue.

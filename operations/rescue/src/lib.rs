@@ -37,6 +37,8 @@
 //!     timeline to keep.
 //! RESCUE-10: the command that a plan prints replaces only the timelines that this plan has found.
 //!     No other command stops a server that has a leader.
+//! RESCUE-11: nothing changes unless the command, after the last check of the plan, has confirmed
+//!     that it was not cancelled.
 //!
 //! Promise: P11 in docs/promises.md. Source: docs/decisions/025-rescue.md.
 

@@ -95,6 +95,9 @@ fn attempt(
             Some(chosen) if acts && plan.refusal.is_none() => chosen,
             _ => return Ok(Outcome { plan, cluster: None, fenced, is_alone }),
         };
+        if fenced_names.is_empty() {
+            commit(site)?;
+        }
         let server = survey.local().server.name.clone();
         let fence = Fence {
             successor: settings.random,
@@ -129,6 +132,14 @@ fn attempt(
         site.report(Step::Rereading);
     }
     Err("further servers keep appearing".into())
+}
+
+/// The last point at which the operator can cancel (RESCUE-11).
+fn commit(site: &mut impl Site) -> Result<(), WriteError> {
+    if planted!(IgnoresCancellation) {
+        return Ok(());
+    }
+    site.commit()
 }
 
 /// Reads all sources, and begins again if a running member deletes a file meanwhile.

@@ -52,6 +52,12 @@ pub trait Site {
     /// Shows the operator that a step begins.
     fn report(&mut self, step: Step);
 
+    /// Asks the command for its permission to change something. After that, it cannot cancel.
+    ///
+    /// # Errors
+    /// If it was cancelled, or does not respond.
+    fn commit(&mut self) -> Result<(), WriteError>;
+
     /// Lets a fraction of a second pass.
     fn pause(&mut self);
 

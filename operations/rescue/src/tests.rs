@@ -107,6 +107,10 @@ impl Site for MemorySite {
 
     fn report(&mut self, _: crate::Step) {}
 
+    fn commit(&mut self) -> Result<(), WriteError> {
+        Ok(())
+    }
+
     fn pause(&mut self) {}
 
     fn install(

@@ -29,8 +29,8 @@ use quorate_node::disk::{DirLock, FsDisk};
 use quorate_proto::shell::quote_path;
 use quorate_rescue::{Given, Mode, Options, Outcome, Settings, Step, WriteError};
 
-pub use self::caller::Observer;
 use self::caller::{Caller, LocalCaller, Reporter};
+pub use self::caller::{Observer, Worker};
 pub(crate) use self::local::{LocalServer, MemberState};
 use self::messages::Message;
 pub use self::messages::{Progress, Response, Task};
@@ -106,6 +106,10 @@ fn delegate(
             Message::Failed(text) => return Err(text.into()),
             Message::Read(request) => server.send(&caller.read(request)?)?,
             Message::Progress(progress) => caller.report(progress)?,
+            Message::Commit => {
+                caller.commit_for_server();
+                server.send(&true)?;
+            }
         }
     }
 }
@@ -215,7 +219,11 @@ impl LocalServer {
         let command = Rc::new(command);
         let response = match self.perform(&task, command.clone()) {
             Ok(response) => response,
-            Err(error) => return command.send(&Message::Failed(error.to_string())),
+            Err(error) => {
+                // Without the command, only the log can tell the operator.
+                let sent = command.send(&Message::Failed(error.to_string()));
+                return sent.map_err(|_| io::Error::other(error));
+            }
         };
         let sent = command.send(&Message::Finished(response));
         // After the response, because the server may exit without a member.
@@ -286,7 +294,10 @@ impl LocalServer {
         let mut site = ServerSite::new(self.clone(), reporter.clone());
         let settings = site.settings(data_dir::flag_value(self.path()))?;
         let settings = Settings { description, ..settings };
-        let outcome = quorate_rescue::rescue(&mut site, &settings, options)?;
+        let outcome = quorate_rescue::rescue(&mut site, &settings, options);
+        // Its sources have then failed for no fault of their own.
+        reporter.check()?;
+        let outcome = outcome?;
         let text = outcome.text(&settings, options);
         if outcome.cluster.is_some() {
             tracing::warn!("{text}");

@@ -236,6 +236,7 @@ pub fn create<T, E: From<CreateError>>(
     check_unused(path)?;
     let unfinished = path.join(UNFINISHED);
     let is_new = !exists(path).map_err(failed(path))?;
+    let had_lock_file = exists(&path.join(LOCK_FILE)).map_err(failed(path))?;
     let _lock = begin(path, &unfinished)?;
     let written = write(&unfinished).and_then(|written| {
         put_in_place(&unfinished, path).map_err(failed(path))?;
@@ -248,6 +249,8 @@ pub fn create<T, E: From<CreateError>>(
         // Keep a directory that existed before: it may be a mount point.
         if is_new {
             let _ = remove_new(path);
+        } else if !had_lock_file {
+            let _ = fs::remove_file(path.join(LOCK_FILE));
         }
     }
     written
@@ -355,6 +358,7 @@ mod tests {
         create_with(&parent.path().join("new"), failure()).unwrap_err();
         assert_eq!(fs::read_dir(parent.path()).unwrap().count(), 0);
         create_with(parent.path(), failure()).unwrap_err();
+        assert_eq!(fs::read_dir(parent.path()).unwrap().count(), 0);
         create_with(parent.path(), Ok(())).unwrap();
     }
 }

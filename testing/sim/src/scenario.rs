@@ -234,6 +234,7 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::TakesFailedHandshakeForLoss => (Rescue, 5290),
         Bug::RescueKeepsRevisions => (Rescue, 40),
         Bug::SkipsFence => (Rescue, 156921),
+        Bug::IgnoresCancellation => (Rescue, 40),
         Bug::ForgetsFence => (Rescue, 156921),
         Bug::StopsUnrelatedServers => (TwoClusters, 820010275),
         Bug::StopsDistantServers => (TwoClusters, 38084),

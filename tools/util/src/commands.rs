@@ -24,7 +24,7 @@ use crate::output::{Done, named, note, print, print_lines};
 use crate::owner::{Owner, act_as_owner};
 use crate::rescue::perform;
 use crate::settings::{MEMBER_FLAGS, ServerSettings};
-use crate::{certificates, progress, secret};
+use crate::{certificates, interrupts, progress, secret};
 
 /// Executes a command and prints its result. `command_line` describes the whole program, for the
 /// completion scripts.
@@ -49,6 +49,7 @@ pub fn execute(command: &UtilCommand, command_line: fn() -> clap::Command) -> Do
             restore_snapshot(file, &target, target.settings(false), *skip_hash_check)
         }
         UtilCommand::ForceNewCluster { data_dir, ignore_backup } => {
+            interrupts::watch()?;
             let options = Options { ignores_backup: *ignore_backup, ..Options::default() };
             let task = Task::Rescue(Options { mode: Mode::Force, applies: true, ..options });
             perform_on_server(data_dir.as_deref(), task, &mut settings)
@@ -225,7 +226,7 @@ fn restore(
     let mut keys = 0;
     let mut leases = 0;
     let mut compacted = 0;
-    let cluster = layout::create(&owner.dir, |path| -> Result<_, Box<dyn Error>> {
+    let cluster = create_directory(&owner, |path| -> Result<_, Box<dyn Error>> {
         let written = while_verifying(file, database, check, || {
             write(&plan, path, |journal| {
                 let import =
@@ -242,6 +243,7 @@ fn restore(
             })
         })?;
         let mut cluster = written.map_err(|error| explain(&*error, file, directory))?;
+        interrupts::commit_directory()?;
         if let Some(location) = &location {
             cluster.announce(location)?;
         }
@@ -260,6 +262,18 @@ fn restore(
     ))?;
     print(describe_needs(&cluster))?;
     print_lines(Restore::next_step(&config.member.name, plan.first_members().count()).lines())
+}
+
+/// As [`layout::create`], but a signal before [`interrupts::commit_directory`] leaves no files.
+pub(crate) fn create_directory<T, E>(
+    owner: &Owner,
+    write: impl FnOnce(&Path) -> Result<T, E>,
+) -> Result<T, E>
+where
+    E: From<std::io::Error> + From<data_dir::CreateError> + From<layout::LayoutError>,
+{
+    interrupts::watch()?;
+    interrupts::while_writing(|| layout::create(&owner.dir, write))
 }
 
 /// Reads the new cluster's own backup location. Also returns it, if the cluster is announced there.
@@ -315,9 +329,18 @@ fn while_verifying<T>(
 ) -> Result<T, FileError> {
     std::thread::scope(|scope| {
         let verified = scope.spawn(|| etcd_files::verify(file, database.source(), check));
-        let result = progress::during("restoring", || progress::while_reading(database, work));
+        let result =
+            progress::during("restoring", || progress::with_ticks(|| observe(database), work));
         verified.join().expect("hashing does not panic").map(|()| result)
     })
+}
+
+/// Shows how much of a database has been read, and ends the reading after a signal.
+fn observe(database: &Database) {
+    progress::report_snapshot(database);
+    if interrupts::check().is_err() {
+        database.abort();
+    }
 }
 
 /// Formats a number with a noun that has a regular plural.

@@ -48,10 +48,13 @@ fn open_path(
     if owner.as_root(|| path.is_file()) {
         let database = owner.as_root(|| quorate_etcd_files::open(path, HashCheck::Required))?;
         let mut journal = ScratchDisk::journal()?;
-        progress::while_reading(&database, || {
-            Import::read(&database, None, &mut journal, false)?
-                .write(Vec::new(), Default::default())
-        })?;
+        progress::with_ticks(
+            || progress::report_snapshot(&database),
+            || {
+                Import::read(&database, None, &mut journal, false)?
+                    .write(Vec::new(), Default::default())
+            },
+        )?;
         return Ok(Some(journal.disk().clone()));
     }
     owner.as_root(|| {

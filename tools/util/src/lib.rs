@@ -14,6 +14,7 @@ pub mod etcdutl;
 mod export;
 mod given;
 mod init;
+mod interrupts;
 mod observer;
 mod output;
 mod owner;

@@ -1,12 +1,12 @@
 //! What the operator sees while a rescue or a restore runs.
 
-use quorate_daemon::rescue::{Observer, Progress};
+use quorate_daemon::rescue::{Observer, Progress, Worker};
 use quorate_rescue::Step;
 
 use crate::output::note;
-use crate::progress;
+use crate::{interrupts, progress};
 
-/// Writes to standard error.
+/// Writes to standard error, and lets the operator cancel with a signal.
 pub(crate) struct Terminal;
 
 impl Observer for Terminal {
@@ -18,5 +18,9 @@ impl Observer for Terminal {
             note(step);
         }
         progress::report(progress);
+    }
+
+    fn commit(&self, worker: Worker) {
+        interrupts::commit(worker);
     }
 }

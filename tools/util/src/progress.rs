@@ -68,9 +68,14 @@ fn display() -> MutexGuard<'static, Option<Display>> {
 /// Shows `step`, and whatever `work` passes to [`report`], until `work` returns.
 pub(crate) fn during<T>(step: &str, work: impl FnOnce() -> T) -> T {
     *display() = Some(Display::new(step.to_owned()));
-    let result = with_ticks(work, || display().iter_mut().for_each(Display::draw));
-    *display() = None;
+    let result = with_ticks(|| display().iter_mut().for_each(Display::draw), work);
+    end();
     result
+}
+
+/// Erases the line for good.
+pub(crate) fn end() {
+    *display() = None;
 }
 
 /// Does nothing outside of [`during`].
@@ -80,13 +85,11 @@ pub(crate) fn report(progress: Progress) {
     }
 }
 
-/// Reports how much of a snapshot `work` has read.
-pub(crate) fn while_reading<T>(database: &Database, work: impl FnOnce() -> T) -> T {
-    with_ticks(work, || {
-        let action = "reading the snapshot".to_owned();
-        let bytes = database.bytes_read();
-        report(Progress::Transfer { action, bytes, total_bytes: database.bytes() });
-    })
+/// Reports how much of a snapshot has been read.
+pub(crate) fn report_snapshot(database: &Database) {
+    let action = "reading the snapshot".to_owned();
+    let bytes = database.bytes_read();
+    report(Progress::Transfer { action, bytes, total_bytes: database.bytes() });
 }
 
 /// Erases the line while `print` writes to standard error.
@@ -97,7 +100,7 @@ pub(crate) fn suspend(print: impl FnOnce()) {
 }
 
 /// Calls `tick` periodically on another thread, until `work` returns.
-fn with_ticks<T>(work: impl FnOnce() -> T, tick: impl Fn() + Send) -> T {
+pub(crate) fn with_ticks<T>(tick: impl Fn() + Send, work: impl FnOnce() -> T) -> T {
     std::thread::scope(|scope| {
         let (_running, ended) = mpsc::channel::<()>();
         scope.spawn(move || {

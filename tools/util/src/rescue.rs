@@ -11,7 +11,7 @@ use crate::observer::Terminal;
 use crate::output::{Done, print_lines};
 use crate::owner::act_as_owner;
 use crate::settings::ServerSettings;
-use crate::{given, progress};
+use crate::{given, interrupts, progress};
 
 /// Bring back a cluster that has lost its quorum or has damaged data.
 ///
@@ -63,6 +63,7 @@ pub struct Rescue {
 /// # Errors
 /// The text for the operator.
 pub fn rescue(command: &Rescue) -> Done {
+    interrupts::watch()?;
     let mut settings = ServerSettings::from_environment();
     let data_dir = settings.data_dir(command.data_dir.as_deref())?;
     let key_file = match &command.backup_key_file {

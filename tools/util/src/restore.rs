@@ -8,19 +8,20 @@ use std::path::Path;
 use quorate_backup::{BackupError, RecoveryTarget, Repository, Restored, Timelines, check_past};
 use quorate_backup_io::{ScratchDisk, await_target, wall_clock};
 use quorate_client::cli::progress::Progress;
+use quorate_daemon::bootstrap;
 use quorate_daemon::config::parse_recovery_target;
 use quorate_daemon::rescue::{Task, is_running, normalize_location};
 use quorate_daemon::restore::{RestoreError, write};
-use quorate_daemon::{bootstrap, layout};
 use quorate_rescue::{Locks, Options, Past, Restoration, explain};
 use quorate_store::TimelineId;
 
 use crate::arguments::{Restore, RestoreBackup};
 use crate::commands::{
-    describe_needs, read_backup_location, restore_snapshot, with_new_id_if_alone,
+    create_directory, describe_needs, read_backup_location, restore_snapshot, with_new_id_if_alone,
 };
 use crate::confirmation::Confirmation;
 use crate::earlier_backup;
+use crate::interrupts;
 use crate::output::{Done, note, print, print_lines};
 use crate::owner::act_as_owner;
 use crate::rescue::{absolute, perform};
@@ -31,6 +32,7 @@ use crate::settings::{MEMBER_FLAGS, ServerSettings};
 /// # Errors
 /// The text for the operator. No data directory is left then.
 pub fn restore(command: &RestoreBackup) -> Done {
+    interrupts::watch()?;
     let mut command = command.clone();
     let mut settings = ServerSettings::from_environment();
     settings.complete(&mut command.member, &MEMBER_FLAGS)?;
@@ -182,6 +184,9 @@ fn restore_backup(command: &RestoreBackup, url: &str) -> Done {
     let plan = bootstrap::plan_offline(&config)?;
     let at = parse_recovery_target(&command.at, plan.first_members().count() > 1)?;
     let source = owner.open(&command.member.location(url))?;
+    let source = source.observed(|_| {
+        interrupts::check().map_err(|error| quorate_backup::BackupError::Store(error.to_string()))
+    });
     let timelines = source.timelines_for(command.timeline)?;
     let (timeline, mut catalog) = source.select(&timelines, command.timeline, at)?;
     if let count @ 2.. = timelines.iter().count() {
@@ -212,8 +217,9 @@ fn restore_backup(command: &RestoreBackup, url: &str) -> Done {
             .compare_locks(&restored, || latest_locks(&source, &timelines, timeline, &restored));
         restoration.write_backup(restored, journal)
     };
-    let created = layout::create(&owner.dir, |path| -> Result<_, RestoreError> {
+    let created = create_directory(&owner, |path| -> Result<_, RestoreError> {
         let mut cluster = write(&plan, path, restore)?;
+        interrupts::commit_directory()?;
         // Inside the closure: if this fails, no data directory is left.
         if let Some(location) = &location {
             cluster.announce(location)?;

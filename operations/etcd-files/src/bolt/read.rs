@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 
@@ -54,6 +54,7 @@ pub struct Database {
     source: File,
     meta: Meta,
     bytes_read: AtomicU64,
+    is_aborted: AtomicBool,
 }
 
 /// A bucket of a file.
@@ -97,7 +98,7 @@ impl Database {
         if needed > bytes {
             return Err(ReadError::Truncated { bytes, needed });
         }
-        Ok(Self { source, meta, bytes_read: AtomicU64::new(0) })
+        Ok(Self { source, meta, bytes_read: AtomicU64::new(0), is_aborted: AtomicBool::new(false) })
     }
 
     /// The length of all pages in use. The source may be longer.
@@ -108,6 +109,11 @@ impl Database {
     /// The length of the pages that were read so far.
     pub fn bytes_read(&self) -> u64 {
         self.bytes_read.load(Ordering::Relaxed)
+    }
+
+    /// Makes all further reads of pages fail, also on other threads.
+    pub fn abort(&self) {
+        self.is_aborted.store(true, Ordering::Relaxed);
     }
 
     /// What [`Database::open`] was given.
@@ -173,6 +179,9 @@ impl Database {
     fn page(&self, id: u64) -> Result<Page, ReadError> {
         let corrupt = |what| ReadError::Page { page: id, what };
         let page_bytes = u64::from(self.meta.page_bytes);
+        if self.is_aborted.load(Ordering::Relaxed) {
+            return Err(io::Error::other("the read was aborted").into());
+        }
         if id < 2 || id >= self.meta.pages {
             return Err(corrupt("page number out of range"));
         }

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use quorate_backup::{Download, Repository};
+use quorate_backup::{BackupError, Download, Repository};
 use quorate_backup_io::ScratchDisk;
 use quorate_rescue::{Given, Step, Transport, respond};
 
@@ -20,6 +20,20 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(200);
 pub trait Observer: Sync {
     /// Shows the progress of a rescue.
     fn report(&self, progress: Progress);
+
+    /// Returns only if the command was not cancelled. From then on, it cannot be.
+    fn commit(&self, worker: Worker);
+}
+
+/// Who carries out a rescue, which decides whether it needs its command until the end.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Worker {
+    /// A running server, which finishes even if the command exits.
+    Server,
+    /// A running server, which reads `--from` through the command.
+    ServerWithSources,
+    /// The command itself.
+    Command,
 }
 
 /// What a rescue needs from its command. An error means that the command is gone.
@@ -28,6 +42,9 @@ pub(super) trait Caller {
     fn read(&self, request: Bytes) -> io::Result<Bytes>;
 
     fn report(&self, progress: Progress) -> io::Result<()>;
+
+    /// Succeeds if the command has given up its right to cancel.
+    fn commit(&self) -> io::Result<()>;
 }
 
 /// A command in this process.
@@ -35,6 +52,20 @@ pub(super) struct LocalCaller {
     pub(super) given: Given<ScratchDisk>,
     /// `None` for `--force-new-cluster`, which has no command.
     pub(super) observer: Option<&'static dyn Observer>,
+}
+
+impl LocalCaller {
+    /// Answers a running server's [`Message::Commit`].
+    pub(super) fn commit_for_server(&self) {
+        let has_sources = !self.given.0.is_empty();
+        self.commit_for(if has_sources { Worker::ServerWithSources } else { Worker::Server });
+    }
+
+    fn commit_for(&self, worker: Worker) {
+        if let Some(observer) = self.observer {
+            observer.commit(worker);
+        }
+    }
 }
 
 impl Caller for LocalCaller {
@@ -48,6 +79,11 @@ impl Caller for LocalCaller {
         }
         Ok(())
     }
+
+    fn commit(&self) -> io::Result<()> {
+        self.commit_for(Worker::Command);
+        Ok(())
+    }
 }
 
 impl Caller for Connection {
@@ -59,11 +95,20 @@ impl Caller for Connection {
     fn report(&self, progress: Progress) -> io::Result<()> {
         self.send(&Message::Progress(progress))
     }
+
+    fn commit(&self) -> io::Result<()> {
+        self.send(&Message::Commit)?;
+        // A cancelled command exits instead of replying.
+        self.receive::<bool>().map(drop)
+    }
 }
 
-/// Reports the steps of one rescue, and what it reads.
+/// Reports the steps of one rescue, and what it reads. Until the commit, a read fails once the
+/// command is gone, so that the server is soon free for the next command.
 pub(super) struct Reporter {
     caller: Rc<dyn Caller>,
+    is_committed: Cell<bool>,
+    is_gone: Cell<bool>,
     /// The bytes that the current step has read from servers and from `--from`.
     bytes: Cell<u64>,
     last_source: RefCell<String>,
@@ -72,15 +117,26 @@ pub(super) struct Reporter {
 
 impl Reporter {
     pub(super) fn new(caller: Rc<dyn Caller>) -> Rc<Self> {
-        let last_report = Cell::new(Instant::now());
-        Rc::new(Self { caller, bytes: Cell::new(0), last_source: RefCell::default(), last_report })
+        Rc::new(Self {
+            caller,
+            is_committed: Cell::new(false),
+            is_gone: Cell::new(false),
+            bytes: Cell::new(0),
+            last_source: RefCell::default(),
+            last_report: Cell::new(Instant::now()),
+        })
+    }
+
+    pub(super) fn commit(&self) -> Result<(), Interrupted> {
+        self.caller.commit().map_err(|_| Interrupted)?;
+        self.is_committed.set(true);
+        Ok(())
     }
 
     pub(super) fn begin(&self, step: Step) {
         self.bytes.set(0);
         self.last_source.take();
-        // The rescue does not depend on this report.
-        let _ = self.caller.report(Progress::Step(step));
+        self.is_gone.set(self.caller.report(Progress::Step(step)).is_err());
     }
 
     /// Reaches the sources in `--from`.
@@ -99,7 +155,7 @@ impl Reporter {
         let source = source.to_owned();
         Rc::new(move |request| {
             let progress = Progress::Read { source: source.clone(), bytes: reporter.bytes.get() };
-            reporter.report(&source, progress);
+            reporter.report(&source, progress).map_err(|error| error.to_string())?;
             let response = transport(request)?;
             reporter.bytes.update(|bytes| bytes + response.len() as u64);
             Ok(response)
@@ -111,18 +167,32 @@ impl Reporter {
         repository.observed(move |download: Download| {
             // The end of a download must not be skipped.
             let is_running = download.bytes < download.total_bytes;
-            reporter.report(if is_running { download.action() } else { "backup" }, download.into());
-            Ok(())
+            let source = if is_running { download.action() } else { "backup" };
+            let reported = reporter.report(source, download.into());
+            reported.map_err(|error| BackupError::Store(error.to_string()))
         })
     }
 
-    fn report(&self, source: &str, progress: Progress) {
-        let is_same = *self.last_source.borrow() == source;
-        if is_same && self.last_report.get().elapsed() < REPORT_INTERVAL {
-            return;
+    fn report(&self, source: &str, progress: Progress) -> Result<(), Interrupted> {
+        let is_new = *self.last_source.borrow() != source;
+        if is_new || self.last_report.get().elapsed() >= REPORT_INTERVAL {
+            self.last_source.replace(source.to_owned());
+            self.last_report.set(Instant::now());
+            self.is_gone.set(self.caller.report(progress).is_err());
         }
-        self.last_source.replace(source.to_owned());
-        self.last_report.set(Instant::now());
-        let _ = self.caller.report(progress);
+        self.check()
+    }
+
+    /// Fails if the command has gone before the commit.
+    pub(super) fn check(&self) -> Result<(), Interrupted> {
+        if self.is_gone.get() && !self.is_committed.get() {
+            return Err(Interrupted);
+        }
+        Ok(())
     }
 }
+
+/// The command has exited, or has not replied, before the commit.
+#[derive(Debug, thiserror::Error)]
+#[error("the command was interrupted, so nothing was changed")]
+pub(super) struct Interrupted;

@@ -73,6 +73,8 @@ pub(super) enum Message {
     /// A [`quorate_rescue::Request`] to the sources in `--from`. The command replies.
     Read(Bytes),
     Progress(Progress),
+    /// The server is about to change something, and waits until the command replies.
+    Commit,
 }
 
 wire! {
@@ -91,6 +93,7 @@ wire! {
         2 => Failed(text),
         3 => Read(request),
         4 => Progress(progress),
+        5 => Commit,
     } else "message"
 }
 wire! {

@@ -172,6 +172,10 @@ impl Site for ServerSite {
         self.reporter.begin(step);
     }
 
+    fn commit(&mut self) -> Result<(), WriteError> {
+        Ok(self.reporter.commit()?)
+    }
+
     fn pause(&mut self) {
         std::thread::sleep(PAUSE);
     }

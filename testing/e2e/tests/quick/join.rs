@@ -177,23 +177,6 @@ fn two_empty_servers_form_no_cluster_and_one_command_recovers_the_third() {
     assert_eq!(servers[0].get("key").as_deref(), Some("value"));
 }
 
-/// The operator has given up, and may be about to start the other members.
-#[test]
-fn an_interrupted_command_does_not_force_a_new_cluster() {
-    let mut servers = form::<3>(&["--election-timeout=500"]);
-    servers.iter_mut().for_each(Member::kill);
-    let survivor = &mut servers[0];
-    survivor.restart();
-    survivor.process().wait_for_log("no leader yet");
-    survivor.process().signal(Signal::STOP);
-    let data = survivor.data_dir();
-    drop(std::os::unix::net::UnixStream::connect(data.join("command.socket")).unwrap());
-    survivor.process().signal(Signal::CONT);
-    survivor.process().wait_for_log("cannot respond to a command");
-    assert!(!data.join("fenced").exists());
-    recover(survivor).success();
-}
-
 /// HANDSHAKE-3.
 #[test]
 fn a_clone_stops_being_a_member_beside_its_original() {

@@ -21,6 +21,7 @@ mod faults;
 mod findings;
 mod history;
 mod http;
+mod interrupts;
 mod join;
 mod locks;
 mod logout;

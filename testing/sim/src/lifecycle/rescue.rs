@@ -3,7 +3,7 @@
 //! A rescue blocks, so it drives the simulation itself: time passes in its pauses and, after a
 //! disaster, between its requests. There, members write, hosts crash, and the rescue may be killed.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
@@ -36,6 +36,8 @@ struct Rescue {
     /// Those of them that had a leader when they last did so.
     working: RefCell<BTreeSet<usize>>,
     options: Options,
+    /// The operator has interrupted the command before the rescue could commit.
+    is_cancelled: Cell<bool>,
 }
 
 #[derive(Clone)]
@@ -62,7 +64,11 @@ impl Site {
             surveyed: RefCell::default(),
             working: RefCell::default(),
             options: options.clone(),
+            is_cancelled: Cell::new(false),
         }));
+        if options.applies && options.mode != Mode::Flag && settings.random.is_multiple_of(2) {
+            rescuer.cancel_once(&settings);
+        }
         let result = quorate_rescue::rescue(&mut rescuer, &settings, options);
         let Rescue { site, surveyed, .. } =
             Rc::into_inner(rescuer.0).expect("the rescue has ended");
@@ -137,9 +143,27 @@ impl Site {
     }
 }
 
+impl Rescuer {
+    /// The operator interrupts the command, and then repeats it.
+    fn cancel_once(&mut self, settings: &Settings) {
+        let rescue = self.0.clone();
+        rescue.is_cancelled.set(true);
+        let result = quorate_rescue::rescue(self, settings, &rescue.options);
+        let has_cluster = result.is_ok_and(|outcome| outcome.cluster.is_some());
+        assert!(!has_cluster, "RESCUE-11: a cancelled rescue has replaced the cluster");
+        rescue.is_cancelled.set(false);
+        rescue.surveyed.take();
+        rescue.working.take();
+    }
+}
+
 impl Rescue {
     /// Lets some time pass, unless the process was killed.
     fn step(&self, is_pause: bool) -> Result<(), String> {
+        // A cancelled attempt takes no time, so it leaves the rest of a seed's run as it is.
+        if self.is_cancelled.get() {
+            return Ok(());
+        }
         let (site, mut steps_left) = (&mut *self.site.borrow_mut(), self.steps_left.borrow_mut());
         *steps_left = steps_left.checked_sub(1).ok_or("it was killed")?;
         let has_faults = site.promise.is_some();
@@ -211,6 +235,13 @@ impl quorate_rescue::Site for Rescuer {
 
     fn report(&mut self, _: quorate_rescue::Step) {}
 
+    fn commit(&mut self) -> Result<(), WriteError> {
+        if self.0.is_cancelled.get() {
+            return Err("the command was cancelled".into());
+        }
+        Ok(())
+    }
+
     fn pause(&mut self) {
         let _ = self.0.step(true);
     }
@@ -276,6 +307,7 @@ impl quorate_rescue::Host for Survivor<'_> {
     fn fence(&self, fence: &Fence, expected: Option<&Fence>) -> Result<bool, WriteError> {
         let Self(rescue, index) = *self;
         let site = &mut *rescue.site.borrow_mut();
+        assert!(!rescue.is_cancelled.get(), "RESCUE-11: a cancelled rescue stops host {index}");
         let is_related = site.is_bystander(index) == site.is_bystander(rescue.index);
         assert!(is_related, "RESCUE-6: the rescue stops another cluster");
         site.replaced.insert(site.hosts[index].history);
