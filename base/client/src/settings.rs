@@ -54,6 +54,9 @@ pub struct Settings {
     pub proxy: String,
     /// Comma-separated hosts, domains and networks that are reached directly, as in `NO_PROXY`.
     pub no_proxy: String,
+    /// If a server is not a member, put its advice for operators into the error, instead of one
+    /// short line.
+    pub includes_advice: bool,
     /// Receives the events that cause no error.
     pub on_notice: Option<NoticeHandler>,
 }
@@ -94,6 +97,7 @@ impl Default for Settings {
             insecure_skip_tls_verify: false,
             proxy: String::new(),
             no_proxy: String::new(),
+            includes_advice: false,
             on_notice: None,
         }
     }

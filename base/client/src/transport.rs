@@ -192,7 +192,8 @@ impl Transport {
 
     /// Why a server with `--join` is not a member yet. Until it is, it refuses gRPC.
     pub(crate) async fn wait_reason(&self, endpoint: &str) -> Option<(Reason, String)> {
-        let request = hyper::Request::get("/readyz").body(String::new()).ok()?;
+        let path = if self.settings.includes_advice { "/readyz" } else { "/version" };
+        let request = hyper::Request::get(path).body(String::new()).ok()?;
         let response = self.http(endpoint, request).await.ok()?;
         let reason = Reason::of_headers(response.headers())?;
         let text = str::from_utf8(response.body()).ok()?.trim_end();

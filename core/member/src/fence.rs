@@ -126,7 +126,8 @@ impl fmt::Display for Fence {
             // A fence does not say which command has written it.
             write!(
                 out,
-                ". If that is a restore and was interrupted, repeat its command on {server}"
+                ". Wait while that runs. If it is a restore and was interrupted, repeat its \
+                 command on {server}"
             )?;
         }
         Ok(())

@@ -47,7 +47,9 @@ impl Cli {
         if self.command.imitates_etcdctl() {
             print = print.verbatim();
         }
-        let client = Client::new(connection.resolve().await?)?;
+        let mut settings = connection.resolve().await?;
+        settings.includes_advice = !self.command.is_for_applications();
+        let client = Client::new(settings)?;
         self.command.run(&Context { client, print }).await
     }
 }

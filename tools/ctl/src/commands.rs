@@ -149,6 +149,21 @@ impl Command {
         )
     }
 
+    /// Whether its errors end up in an application's log, instead of in front of an operator.
+    pub(crate) fn is_for_applications(&self) -> bool {
+        matches!(
+            self,
+            Self::Get(_)
+                | Self::Put(_)
+                | Self::Del(_)
+                | Self::Txn(_)
+                | Self::Watch(_)
+                | Self::Lease(_)
+                | Self::Lock(_)
+                | Self::Elect(_)
+        )
+    }
+
     /// Runs a command that needs no server, else returns `None`. `root` is the definition of the
     /// command line.
     pub(crate) fn run_locally(

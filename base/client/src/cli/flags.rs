@@ -145,6 +145,7 @@ impl ConnectionFlags {
             insecure_skip_tls_verify: self.insecure_skip_tls_verify,
             proxy: proxy_variable("HTTPS_PROXY"),
             no_proxy: proxy_variable("NO_PROXY"),
+            includes_advice: false,
             on_notice: Some(note_notices(self.debug)),
         }
     }

@@ -71,6 +71,8 @@ pub enum WaitReason {
         advice = Advice::Rescue
     )]
     NoMember,
+    #[error("waiting for the cluster that replaces its own")]
+    NoSuccessor,
     #[error(
         "the data directory belongs to cluster {ours:x}, but the members belong to {theirs:x}. {advice}",
         advice = Advice::Rescue
@@ -115,6 +117,16 @@ pub enum WaitReason {
 }
 
 impl WaitReason {
+    /// The reason of a server that a rescue has stopped. That rescue explains why the other members
+    /// are gone, and advice to replace them would work against it.
+    #[must_use]
+    pub fn while_fenced(self) -> Self {
+        if matches!(self, Self::NoMember | Self::NoQuorum(_) | Self::ServerHasData(_)) {
+            return Self::NoSuccessor;
+        }
+        self
+    }
+
     /// Whether the wait is known to end without an operator, once the other servers run.
     ///
     /// Only then may a supervisor take the server for ready. Otherwise a rolling restart would
@@ -130,6 +142,7 @@ impl WaitReason {
             | Self::Electing
             | Self::NoQuorum(_)
             | Self::NoMember
+            | Self::NoSuccessor
             | Self::SlowStep { .. }
             | Self::Refused(_)
             | Self::BackupInUse(_) => true,

@@ -45,6 +45,9 @@ pub trait Waiting: Send + Sync + 'static {
     /// Returns why it waits and what an operator can do, and whether its member was removed.
     fn reason(&self) -> (String, bool);
 
+    /// One short line for applications, which cannot act on an operator's advice.
+    fn summary(&self) -> String;
+
     /// The last write of its member, if that has stopped because its leader has another timeline.
     fn fork(&self) -> Option<LastWrite>;
 
@@ -114,6 +117,11 @@ async fn read(request: Request<Body>) -> Bytes {
     }
 }
 
+/// Whether a path is a probe or the console.
+fn is_for_operators(path: &str) -> bool {
+    matches!(path.split('/').nth(1), Some("readyz" | "health" | "ui"))
+}
+
 impl WaitingRouter {
     async fn route(&self, request: Request<Body>) -> Response<Body> {
         if is_rescue(self.role, &request) {
@@ -144,7 +152,8 @@ impl WaitingRouter {
             Role::Client | Role::Metrics if path == "/livez" => {
                 return text_response(StatusCode::OK, "ok\n");
             }
-            Role::Client | Role::Metrics => self.server.reason(),
+            Role::Client | Role::Metrics if is_for_operators(&path) => self.server.reason(),
+            Role::Client | Role::Metrics => (self.server.summary() + "\n", self.server.reason().1),
             Role::Peer => ("this server is not a member yet\n".to_owned(), false),
         };
         let reason = if is_removed { Reason::MemberRemoved } else { Reason::NotMember };

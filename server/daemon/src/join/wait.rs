@@ -215,6 +215,16 @@ impl Waiting for WaitingServer {
         self.obstacle.as_ref().map_or(self.text.is_some(), Obstacle::has_data)
     }
 
+    fn summary(&self) -> String {
+        match &self.obstacle {
+            // This must also be true if the command was abandoned, or has replaced only the others.
+            Some(Obstacle::Fence(_)) => {
+                "this server has stopped for a restore or rescue: wait, and try again".to_owned()
+            }
+            _ => "this server is not a member yet: wait, or try another one".to_owned(),
+        }
+    }
+
     fn reason(&self) -> (String, bool) {
         let reason = self.reason.borrow().clone();
         let joining =
@@ -274,6 +284,8 @@ pub(crate) async fn wait(
                 JoinStep::Create(plan, restore) => return Ok((plan, restore)),
             };
         };
+        let is_fenced = matches!(server.obstacle, Some(Obstacle::Fence(_)));
+        let reason = if is_fenced { reason.while_fenced() } else { reason };
         // Remember all recent lines, not just the last: reasons can alternate from round to round.
         let line = format!("{reason}{failures}");
         logged.retain(|(_, at)| at.elapsed() < LOG_INTERVAL);

@@ -120,6 +120,14 @@ impl OpenError {
                            move-aside --new-cluster --data-dir=DIR` on all servers, which allows \
                            an empty one once";
             }
+            // During a restore, the plan of a rescue would offer to bring the old data back.
+            Obstacle::Fence(ref fence) if !fence.has_later_entries() => {
+                advice = format!(
+                    "If no such command is running or can be repeated, run `quorate rescue \
+                     --data-dir={}` on this server's host; it changes nothing until you confirm",
+                    flag_value(path)
+                );
+            }
             Obstacle::Fork(_) | Obstacle::Fence(_) => {}
         }
         Self::Blocked(obstacle, advice)

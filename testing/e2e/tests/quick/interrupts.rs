@@ -5,7 +5,7 @@ use std::process::Command;
 
 use quorate_testkit::{Member, Process, Signal, program, run, wait_until};
 
-use crate::join::{form, wait_complete};
+use crate::join::{form, wait_complete, wait_for_reason};
 
 /// A cluster of three servers, and the confirmation of a restore from its snapshot on the first.
 fn planned_restore() -> ([Member; 3], Command) {
@@ -60,4 +60,30 @@ fn a_signal_after_the_servers_stop_lets_the_restore_finish() {
     wait_complete(&mut servers);
     wait_until("the restored key", || servers[2].get("key").is_some());
     assert_eq!(servers[2].get("later"), None);
+}
+
+#[test]
+fn clients_are_told_to_wait_and_operators_how_to_finish_an_abandoned_restore() {
+    let (mut servers, mut confirmation) = planned_restore();
+    // The new member cannot be written here, so the restore fails with all servers stopped.
+    let obstruction = servers[0].data_dir().join("rescue.new");
+    std::fs::write(&obstruction, "").expect("a writable directory");
+    assert!(run(&mut confirmation).failure().contains("stay stopped"));
+    let line = "this server has stopped for a restore or rescue: wait, and try again\n";
+    for server in &servers {
+        wait_for_reason(server, "waiting for the cluster that replaces its own");
+        assert_eq!(server.http("POST", "/v3/kv/range", &[], "{}").text(), line);
+        assert_eq!(server.http("GET", "/v2/keys/key", &[], "").text(), line);
+    }
+    let get = servers[1].ctl(&["--command-timeout=2s", "get", "key"]).failure();
+    assert!(!get.contains("quorate rescue"), "{get}");
+    wait_until("the advice", || {
+        let status = servers[1].ctl(&["--command-timeout=2s", "status"]).failure();
+        assert!(!status.contains("--new-cluster"), "{status}");
+        status.contains("repeat its command on q-0")
+    });
+
+    std::fs::remove_file(obstruction).expect("it exists");
+    run(&mut confirmation).success();
+    wait_complete(&mut servers);
 }
