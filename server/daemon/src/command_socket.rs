@@ -106,7 +106,11 @@ impl Connection {
         })?;
         let mut bytes = Vec::new();
         (&self.0).take(u64::from_le_bytes(length)).read_to_end(&mut bytes)?;
-        T::decode(&mut Read::new(bytes.into())).map_err(io::Error::other)
+        let mut read = Read::new(bytes.into());
+        // Two builds between releases have the same version, but may not have the same fields.
+        let message = T::decode(&mut read).map_err(io::Error::other)?;
+        read.finish().map_err(io::Error::other)?;
+        Ok(message)
     }
 }
 
