@@ -72,11 +72,9 @@ impl Ancestry {
             return Some(last.last_index <= same.last_index);
         }
         let has_all_epochs = other.timeline.is_some() && other.epochs.0.len() < MAX_EPOCHS;
-        let is_older = other
-            .epochs
-            .0
-            .first()
-            .is_none_or(|first| last.term < first.term && last.last_index < first.last_index);
+        let first = other.epochs.0.first();
+        let is_older =
+            first.is_none_or(|one| last.term < one.term && last.last_index < one.last_index);
         (has_all_epochs || !is_older).then_some(false)
     }
 

@@ -184,9 +184,6 @@ impl FoundTimeline {
     fn rebuild(&mut self, sources: &[Source]) -> Result<(), WriteError> {
         self.rebuilt = Replay::new(sources, &self.sources).best()?;
         let Some(Rebuilt { state_machine, values, .. }) = &self.rebuilt else { return Ok(()) };
-        if planted!(MergesForks) {
-            return Ok(());
-        }
         self.sources.retain(|at| {
             let summary = &sources[*at].summary;
             [self.newest, values.base].contains(at)
