@@ -1,5 +1,5 @@
 //! What command line programs share on top of the client library: the flags for connecting, the
-//! time syntax, YAML, password prompts, shell completion, notes, progress, and exit codes.
+//! time syntax, YAML, prompts, shell completion, notes, progress, and exit codes.
 //!
 //! Prints no results, and sends no requests.
 
@@ -9,6 +9,7 @@ pub mod failure;
 pub mod flags;
 mod notes;
 pub mod progress;
+pub mod prompt;
 pub mod retries;
 pub mod setting;
 pub mod suggestions;

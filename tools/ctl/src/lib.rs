@@ -19,7 +19,6 @@ mod help;
 mod input;
 mod message;
 mod print;
-mod prompt;
 
 use std::io::Write as _;
 use std::process::ExitCode;

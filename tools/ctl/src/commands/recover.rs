@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
+use quorate_client::cli::prompt::{QUESTION, ask_for_consent};
 use quorate_client::cli::failure::Failure;
 use quorate_client::cli::time::{MOMENT, moment};
 use quorate_history::{ObjectPattern, Query};
@@ -24,7 +25,6 @@ use crate::arguments::bytes;
 use crate::context::Context;
 use crate::from_backup::{self, FromBackup, failed};
 use crate::print::{Format, Printer, key, note};
-use crate::prompt::{QUESTION, ask_for_consent};
 
 const MANIFEST_WARNING: &str = "passing these manifests to `kubectl apply` records all their \
                                 fields as last-applied and makes kubectl their field manager. The \

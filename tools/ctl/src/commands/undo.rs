@@ -5,6 +5,7 @@ use std::io::{IsTerminal as _, stdin};
 use std::pin::pin;
 use std::time::Duration;
 
+use quorate_client::cli::prompt::{QUESTION, ask, ask_for_consent};
 use quorate_client::Reason;
 use quorate_client::cli::failure::Failure;
 use quorate_client::cli::progress::Progress;
@@ -18,7 +19,6 @@ use super::diff::check_secrets;
 use crate::arguments::{Keys, bytes};
 use crate::context::Context;
 use crate::print::{Format, count, note};
-use crate::prompt::{QUESTION, ask, ask_for_consent};
 
 /// After this long, the terminal shows what the command is waiting for.
 const SLOW_PREVIEW: Duration = Duration::from_secs(3);

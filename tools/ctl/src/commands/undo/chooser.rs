@@ -6,6 +6,7 @@
 use std::io::{IsTerminal as _, stdin};
 
 use bytes::Bytes;
+use quorate_client::cli::prompt::ask;
 use quorate_client::cli::failure::Failure;
 use quorate_client::cli::time::moment;
 use quorate_history::add_hidden;
@@ -14,7 +15,6 @@ use quorate_proto::inspect::{HiddenWrites, RevisionSummary, RevisionsRequest, Un
 use crate::commands::listing::Listing;
 use crate::context::Context;
 use crate::print::{count, note};
-use crate::prompt::ask;
 
 /// The list has up to this many changes, and earlier deletions, from this period.
 const CHANGE_ROWS: i64 = 10;
