@@ -94,7 +94,7 @@ pub use repository::{Repository, run_blocking};
 pub use restore::{Restored, replay, restore, restore_keys};
 pub use status::{Progress, WriterStatus};
 pub use survey::restore_index;
-pub use target::RecoveryTarget;
+pub use target::{RecoveryTarget, rfc3339};
 pub use timelines::{Folder, Timelines};
 pub use verify::{Verified, verify};
 pub use writer::write_backup;

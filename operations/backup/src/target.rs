@@ -31,7 +31,8 @@ impl fmt::Display for RecoveryTarget {
     }
 }
 
-pub(crate) fn rfc3339(time: UnixMs) -> impl fmt::Display {
+/// Formats a time as `--at` accepts it, in UTC and with milliseconds.
+pub fn rfc3339(time: UnixMs) -> impl fmt::Display {
     const END_OF_9999: u64 = 253_402_300_799_999;
     DateTime::from_timestamp_millis(time.0.min(END_OF_9999).cast_signed())
         .expect("chrono supports the year 9999")

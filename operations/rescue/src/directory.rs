@@ -5,12 +5,17 @@
 use std::collections::BTreeSet;
 use std::error::Error;
 
+use bytes::Bytes;
 use quorate_backup::{BackupError, Repository, Restored};
 use quorate_etcd_files::Options;
 use quorate_log::{Config, Disk, Identity, Journal};
 use quorate_member::handshake::restored_cluster_id;
 use quorate_member::{DiskValues, Opened, StateMachine, begin_restored};
-use quorate_store::{Ancestry, ClusterSize, Cursor, Head, Key, MemberInfo, Timeline, key_versions};
+use quorate_store::{
+    Ancestry, Auth, ClusterSize, Cursor, Head, Key, Loader, MemberInfo, Store, Timeline,
+    key_versions,
+};
+use serde_json::{Value, json};
 
 /// A text for the operator.
 pub type WriteError = Box<dyn Error + Send + Sync>;
@@ -67,6 +72,8 @@ pub struct FirstState {
     pub timeline: Option<Timeline>,
     /// The changes to revisions and users.
     pub options: Options,
+    /// Users and roles that take the place of those in the data.
+    pub auth: Option<Auth>,
     /// Keys that are left out, with all their versions.
     pub omitted: BTreeSet<Key>,
 }
@@ -124,6 +131,16 @@ impl NewCluster {
         Ok(())
     }
 
+    /// The field `cluster` in the JSON output (docs/rescue.md).
+    #[must_use]
+    pub fn json(&self) -> Value {
+        json!({
+            "id": format!("{:x}", self.id),
+            "revision": self.revision,
+            "timeline": self.timeline.as_ref().map(|timeline| timeline.id.to_string()),
+        })
+    }
+
     /// The revision and the ID, for a message.
     #[must_use]
     pub fn summary(&self) -> String {
@@ -164,22 +181,45 @@ impl FirstState {
         head: Head,
         journal: &mut Journal<D>,
     ) -> Result<Vec<String>, WriteError> {
+        let mut writer = begin_restored(journal, state_machine.format(), state_machine.time())?;
+        let notes = self.emit_rows(state_machine, head, &mut |row| Ok(writer.row(&row)?))?;
+        writer.finish()?;
+        Ok(notes)
+    }
+
+    /// Loads the store that [`Self::write`] would write for the latest revision (RESCUE-12). Its
+    /// long values cannot be read.
+    pub(crate) fn preview(&self, state_machine: &StateMachine) -> Result<Store, WriteError> {
+        let mut loader = Loader::default();
+        let head = state_machine.state().head();
+        self.emit_rows(state_machine, head, &mut |row| Ok(loader.row(row)?))?;
+        Ok(loader.finish()?.into_store())
+    }
+
+    /// Passes the rows of the first state to `out`. Returns warnings for the operator.
+    fn emit_rows(
+        &self,
+        state_machine: &StateMachine,
+        head: Head,
+        out: &mut dyn FnMut(Bytes) -> Result<(), WriteError>,
+    ) -> Result<Vec<String>, WriteError> {
         if head.is_incomplete() {
             let error = "`quorate migrate` had not copied all keys at that point: choose a later \
                 one with --at";
             return Err(error.into());
         }
         let ancestry = self.ancestry();
-        let Self { members, size, options, omitted, .. } = self;
+        let Self { members, size, timeline: _, options, auth, omitted } = self;
         // A loader would drop the compacted versions, so they are not written.
         let compacted =
             if options.mark_compacted { head.revision.to_wire() } else { head.compacted };
         let mut versions = Cursor::of_versions(&Head { compacted, ..head.clone() });
         let mut head = Head {
             // Membership and alarms describe the old cluster's machines, so they start afresh.
-            members,
+            members: members.clone(),
             removed: Default::default(),
-            size,
+            size: size.clone(),
+            auth: auth.clone().unwrap_or(head.auth),
             ancestry,
             alarms: Vec::new(),
             mirror: None,
@@ -188,7 +228,6 @@ impl FirstState {
         let mut notes = Vec::new();
         renew_leases(&mut head);
         options.apply(&mut head, &mut notes)?;
-        let mut writer = begin_restored(journal, state_machine.format(), state_machine.time())?;
         let mut rows = Vec::new();
         let mut has_more = true;
         head.rows(&mut |row| rows.push(row.to_vec()));
@@ -199,11 +238,10 @@ impl FirstState {
             for row in rows.drain(..).map(Into::into) {
                 let key = if omitted.is_empty() { None } else { key_versions(&row)? };
                 if !key.is_some_and(|(key, _)| omitted.contains(&key)) {
-                    writer.row(&row)?;
+                    out(row)?;
                 }
             }
         }
-        writer.finish()?;
         Ok(notes)
     }
 }

@@ -9,7 +9,7 @@
 //! 2. `timeline` sorts the sources into *timelines*. Within one, the entry with the highest term
 //!    and index wins, as in an election. `chain` follows the log back from there, and takes the
 //!    entries that one source lacks from another. `rebuild` replays them on a checkpoint.
-//! 3. [`Plan`] lists what that loses, and what it brings back.
+//! 3. `planner` derives the new cluster's first state, and a [`Plan`] that lists what it loses.
 //! 4. It refuses if the cluster can recover by itself, or a lost member shows life (`voters`).
 //! 5. Every related server that responds (`relatives`) is *fenced*: it stops its member for good.
 //!    Then everything is read again, because only now can no further write be acknowledged.
@@ -39,6 +39,7 @@
 //!     No other command stops a server that has a leader.
 //! RESCUE-11: nothing changes unless the command, after the last check of the plan, has confirmed
 //!     that it was not cancelled.
+//! RESCUE-12: a plan describes the state that the rescue writes, with every option applied.
 //!
 //! Promise: P11 in docs/promises.md. Source: docs/decisions/025-rescue.md.
 
@@ -46,10 +47,15 @@ mod backups;
 mod chain;
 mod directory;
 mod given;
+mod items;
 mod locks;
 mod losses;
+mod outcome;
+mod password;
 mod plan;
+mod planner;
 mod rebuild;
+mod refusal;
 mod relatives;
 mod report;
 mod rescue;
@@ -64,16 +70,19 @@ mod voters;
 
 pub use directory::{ClusterId, FirstState, NewCluster, NewMember, WriteError};
 pub use given::{Given, RestoredPoint, download, download_point, explain, has_no_data};
+pub use items::{Category, ItemChange, Items, Subject};
 pub use locks::{Locks, StaleLocks};
-pub use losses::Items;
-pub use plan::{Plan, Refusal};
+pub use outcome::{Outcome, RescueReport, RescueStatus};
+pub use password::Password;
+pub use plan::Plan;
 pub use rebuild::{Rebuilt, Segments};
-pub use rescue::{Outcome, rescue};
+pub use refusal::Refusal;
+pub use rescue::rescue;
 pub use restoration::{Past, Restoration, RestoreSettings};
 pub use revisions::{ClockIsBehind, REVISION_BUMP, ReusedRevisions};
 pub use server::{Activity, Host, Request, Transport, proof, respond};
 pub use step::Step;
-pub use survey::{Mode, Options, Settings, Site};
+pub use survey::{AuthChoice, Mode, Options, Settings, Site};
 
 #[cfg(test)]
 mod tests;

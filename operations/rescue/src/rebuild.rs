@@ -16,8 +16,7 @@ use quorate_log::{
 };
 use quorate_member::{Committed, LiveValue, Purged, Recipients, StateMachine, load_checkpoint};
 use quorate_store::{
-    BytesError, Command, Key, KeyEnd, KeyRange, MemberChange, MemberInfo, Operation, Role, Value,
-    ValueAt, Values,
+    BytesError, Command, Key, MemberChange, MemberInfo, Operation, Role, Value, ValueAt, Values,
 };
 
 use crate::chain::Chain;
@@ -274,14 +273,6 @@ impl Rebuilt {
     pub(crate) fn voters(&self) -> Vec<MemberInfo> {
         let members = self.state_machine.members().into_iter();
         members.filter(|member| member.role == Role::Voter).collect()
-    }
-
-    /// The keys that exist at its last revision, and whose values are intact.
-    pub(crate) fn current_keys(&self) -> impl Iterator<Item = &Key> {
-        static ALL: KeyRange = KeyRange { start: Bytes::new(), end: KeyEnd::Open };
-        let store = self.state_machine.store();
-        let keys = store.scan(&ALL, store.revision()).map(|row| row.key);
-        keys.filter(|key| !self.lost_values.contains(*key))
     }
 
     /// The disk space that its values need, in bytes.

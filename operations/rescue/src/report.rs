@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 
 use quorate_backup::{Point, Timelines};
-use quorate_store::{MemberInfo, Replaced};
+use quorate_store::{MemberInfo, Replaced, UnixMs};
 
-use crate::source::{Source, Summary};
+use crate::plan::Plan;
+use crate::revisions::overflow_warning;
+use crate::source::Source;
 use crate::survey::{Contact, Options, Settings, Survey};
 use crate::timeline::FoundTimeline;
 use crate::voters::member_name;
@@ -21,7 +23,7 @@ pub(crate) const TAKES_OVER_BACKUP: &str = "WARNING: this data is that of a clus
 /// The timelines with their sources, and what could not be read.
 pub(crate) fn sources(
     survey: &Survey,
-    timelines: &[FoundTimeline],
+    timelines: &[&FoundTimeline],
     settings: &Settings,
     options: &Options,
 ) -> Vec<String> {
@@ -74,8 +76,71 @@ pub(crate) fn sources(
     lines
 }
 
+/// One line for the timelines that were given up earlier, such as those in `removed-*` folders.
+pub(crate) fn unused_timelines(timelines: &[&FoundTimeline]) -> Option<String> {
+    let names: Vec<_> = timelines.iter().map(|timeline| timeline.name.clone()).collect();
+    list("Earlier data, which stays where it is (see --verbose)", &names)
+}
+
+/// The state with which the new cluster starts. `timeline` is the name of the chosen one.
+pub(crate) fn result(
+    plan: &Plan,
+    survey: &Survey,
+    timeline: &str,
+    options: &Options,
+) -> Vec<String> {
+    let state = plan.new_state.as_ref().expect("only a plan with a state has a result");
+    let mut lines = vec![format!(
+        "Result: the timeline of {timeline}, up to {}, with {} and {}.",
+        moment(state.source_revision, state.last_write),
+        count(state.keys, "key"),
+        count(state.leases, "lease"),
+    )];
+    let owner = if plan.first_state.auth.is_some() { "keeps its own" } else { "has" };
+    lines.push(format!(
+        "The cluster {owner} {} and {}, and authentication is {}.",
+        count(state.users, "user"),
+        count(state.roles, "role"),
+        if state.is_auth_enabled { "enabled" } else { "disabled" },
+    ));
+    // The clock gives the revision, and advances until the plan is carried out.
+    let is_exact = options.applies || options.bump_revision.is_some();
+    lines.push(format!(
+        "It starts on {} at revision {}{}, with compacted history. Leases get their full TTL, and \
+         logins end.",
+        survey.local().server.name,
+        state.first_revision,
+        if is_exact { "" } else { " or above" },
+    ));
+    let overflow = overflow_warning(state.source_revision, state.first_revision);
+    let notes = survey.restored_point.iter().flat_map(|point| &point.notes);
+    lines.extend(notes.chain(&overflow).map(|note| format!("Note: {note}.")));
+    lines
+}
+
+/// The servers that stop, and how they return.
+pub(crate) fn stopping_servers(plan: &Plan, survey: &Survey, settings: &Settings) -> Vec<String> {
+    let mut lines = Vec::new();
+    if settings.cluster_size.is_some() {
+        lines.extend(list("These servers restart, and join the new cluster", &plan.stopping_names));
+    } else {
+        // This server has the first position.
+        let (local, others): (Vec<_>, Vec<_>) = plan.stopping.iter().partition(|at| **at == 0);
+        lines.extend(list("This server restarts", &servers(survey, &local)));
+        let heading = "These servers stop until you add them to the new cluster";
+        lines.extend(list(heading, &servers(survey, &others)));
+    }
+    lines.extend(list("These have a leader, and may be serving clients", &plan.working));
+    lines
+}
+
+fn count(number: usize, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
 fn describe_source(source: &Source, is_verbose: bool) -> Vec<String> {
-    let mut line = format!("  {}: {}", source.name, moment(&source.summary));
+    let moment = moment(source.summary.revision, source.summary.last_write);
+    let mut line = format!("  {}: {moment}", source.name);
     if is_verbose {
         let (term, index) = source.tip();
         line += &format!("; log up to entry {index} (term {term})");
@@ -101,9 +166,9 @@ pub(crate) fn missing_voters(
         lines.push(format!("Missing member: {} ({reason})", member_name(voter)));
     }
     if !voters.is_empty() {
-        let warning = "Writes that reached only missing members are lost, unless you pass a copy \
-            of their directories with --from. The rescue cannot stop these members: if a majority \
-            of them is behind a partition, or returns, two clusters accept writes.";
+        let warning = "This command cannot stop missing members: if a majority of them is behind a \
+            partition, or returns, two clusters accept writes. A rescue reads a copy of their \
+            directories with --from.";
         lines.push(warning.to_owned());
     }
     let mut unreached = Vec::new();
@@ -141,8 +206,13 @@ pub(crate) fn backup(
     list("In the backup location, it replaces these timelines, whose folders stay", &ids)
 }
 
+/// The names of the servers at these positions.
+pub(crate) fn servers(survey: &Survey, positions: &[usize]) -> Vec<String> {
+    positions.iter().map(|position| server(survey, *position)).collect()
+}
+
 /// The name of the server at a position, with its address if another one has the same name.
-pub(crate) fn server(survey: &Survey, position: usize) -> String {
+fn server(survey: &Survey, position: usize) -> String {
     let name = &survey.servers[position].server.name;
     if survey.servers.iter().filter(|other| other.server.name == *name).count() == 1 {
         return name.clone();
@@ -157,8 +227,8 @@ pub(crate) fn list(heading: &str, names: &[String]) -> Option<String> {
 }
 
 /// The last revision of a state, with its time if that is known.
-pub(crate) fn moment(summary: &Summary) -> String {
-    match (summary.revision, summary.last_write) {
+fn moment(revision: u64, last_write: Option<UnixMs>) -> String {
+    match (revision, last_write) {
         (0, _) => "no state".to_owned(),
         (revision, Some(time)) => Point { index: 0, revision, time }.to_string(),
         (revision, None) => format!("revision {revision}"),

@@ -2,21 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use quorate_backup::RecoveryTarget;
-use quorate_etcd_files::Options as Changes;
 use quorate_member::{EntryId, Fence};
 use quorate_planted::planted;
-use quorate_proto::shell;
-use quorate_proto::text::escape_lines;
-use quorate_store::{ClusterSize, MemberInfo, Timeline, TimelineId};
 
-use crate::plan::{Plan, Planner, Refusal};
+use crate::outcome::Outcome;
+use crate::plan::Plan;
 use crate::rebuild::Rebuilt;
 use crate::server::{Activity, ChangedServer};
 use crate::step::Step;
 use crate::survey::{Mode, Options, Settings, Site, Survey, Survivor};
 use crate::timeline::FoundTimeline;
-use crate::{ClusterId, FirstState, NewCluster, NewMember, WriteError};
+use crate::{ClusterId, NewCluster, NewMember, WriteError, planner};
 
 /// Surveys after which a rescue gives up if it still finds servers that are not fenced.
 const MAX_SURVEYS: usize = 5;
@@ -24,21 +20,6 @@ const MAX_SURVEYS: usize = 5;
 const MAX_REPEATS: usize = 4;
 /// Calls of [`Site::pause`] within which a fenced member must have stopped.
 const MAX_PAUSES: usize = 300;
-/// The value of `--apply` for a plan that replaces no timeline.
-const NO_TIMELINES: &str = "none";
-
-/// What a rescue has found and done.
-#[derive(Clone, Debug)]
-pub struct Outcome {
-    /// Its last plan.
-    pub plan: Plan,
-    /// The new cluster, if it was written.
-    pub cluster: Option<NewCluster>,
-    /// The names of the servers that it has fenced.
-    pub fenced: Vec<String>,
-    /// This server has the only member of its cluster, and that is intact.
-    pub is_alone: bool,
-}
 
 /// Plans a rescue, and carries it out if `options` say so. It fences this server's member like the
 /// others, so that member may still be running.
@@ -114,7 +95,7 @@ fn attempt(
             site.report(Step::Writing);
             let timeline = timelines.swap_remove(chosen);
             drop(timelines);
-            let cluster = write(site, settings, options, &fence, &survey, &plan, timeline)?;
+            let cluster = write(site, &fence, &survey, &plan, timeline)?;
             return Ok(Outcome { plan, cluster: Some(cluster), fenced, is_alone });
         }
         // Of two rescues at once, only the one that fences the first server continues.
@@ -154,8 +135,7 @@ fn survey_and_plan(
         let changed_server = ChangedServer::default();
         let surveyed = Survey::take(site, settings, options, fenced_urls, &changed_server);
         let planned = surveyed.and_then(|(survey, timelines)| {
-            let plan =
-                Planner { survey: &survey, timelines: &timelines, settings, options }.plan()?;
+            let plan = planner::plan(&survey, &timelines, settings, options)?;
             Ok((survey, timelines, plan))
         });
         let (Err(error), Some(server)) = (&planned, changed_server.get()) else {
@@ -215,8 +195,6 @@ impl Survivor {
 /// Writes the only member of the new cluster.
 fn write<S: Site>(
     site: &mut S,
-    settings: &Settings,
-    options: &Options,
     fence: &Fence,
     survey: &Survey,
     plan: &Plan,
@@ -225,35 +203,10 @@ fn write<S: Site>(
     let mut old_ids = timeline.sources.iter().filter_map(|at| survey.sources[*at].cluster);
     let old_id = old_ids.next();
     let rebuilt = timeline.rebuilt.expect("the plan has a state");
-    let revision = rebuilt.state_machine.store().revision().get();
-    let member = new_member(settings, survey, &rebuilt.state_machine.members());
-    let size = match options.restore {
-        // The data goes back, but the cluster keeps its present size.
-        Some(_) => survey.local().source.and_then(|at| survey.sources[at].summary.size),
-        None => rebuilt.state_machine.membership().cluster_size().map(|size| size.voters),
-    };
-    let size = size.or(settings.cluster_size);
-    let timeline = Timeline {
-        first_revision: plan.revision,
-        inherited_writes: rebuilt.state_machine.ancestry().client_writes.max(1),
-        ancestors: plan.ancestors.clone(),
-        replaced: plan.replaced.clone(),
-        ..Timeline::new(TimelineId::derive([fence.successor]))
-    };
-    let first = FirstState {
-        timeline: Some(timeline),
-        members: vec![member.clone()],
-        size: size.map(|voters| ClusterSize { voters, ..ClusterSize::default() }),
-        options: Changes {
-            bump_revision: plan.revision - revision,
-            mark_compacted: true,
-            without_auth: options.omits_auth,
-            without_leases: plan.omits_leases,
-        },
-        omitted: plan.omitted.clone(),
-    };
+    let first = plan.first_state.clone();
+    let member_id = first.members[0].id;
     let mut parts = Some((rebuilt, first));
-    site.install(fence, member.id, &mut |new_member: NewMember<S::Disk>| {
+    site.install(fence, member_id, &mut |new_member: NewMember<S::Disk>| {
         let (rebuilt, first) = parts.take().expect("the directory is written once");
         let mut cluster = ClusterId::Given(fence.successor);
         if planted!(ForceKeepsClusterId)
@@ -283,124 +236,4 @@ fn write<S: Site>(
         }
         Ok(cluster)
     })
-}
-
-/// This server as a member. As with etcd's `--force-new-cluster`, it keeps its id and peer URLs.
-fn new_member(settings: &Settings, survey: &Survey, old_members: &[MemberInfo]) -> MemberInfo {
-    let Survivor { server, source, .. } = survey.local();
-    let id = source.and_then(|source| survey.sources[source].member);
-    let old = old_members.iter().find(|old| Some(old.id) == id && !old.peer_urls.is_empty());
-    let has_join = settings.cluster_size.is_some();
-    MemberInfo {
-        id: id.unwrap_or(settings.random.rotate_left(32)),
-        // Without --join, a member has no name until it has started.
-        name: if has_join { server.name.clone() } else { String::new() },
-        peer_urls: old.map_or(&settings.peer_urls, |old| &old.peer_urls).clone(),
-        ..MemberInfo::default()
-    }
-}
-
-impl Outcome {
-    /// Whether the plan was carried out, or could be.
-    pub fn is_ok(&self) -> bool {
-        self.plan.refusal.is_none()
-    }
-
-    /// The plan, and what the operator does next. Each line is escaped here, because a running
-    /// server sends all of them to the command as one text (PRINT-1).
-    pub fn text(&self, settings: &Settings, options: &Options) -> String {
-        let Self { plan, fenced, .. } = self;
-        let changed = match &fenced[..] {
-            [] => "Nothing was changed".to_owned(),
-            names => format!("No cluster was created, but {} stay stopped", names.join(", ")),
-        };
-        let mut next = match (&self.cluster, &plan.refusal) {
-            (Some(cluster), _) => done(cluster, settings, options),
-            (None, Some(refusal @ Refusal::Works { advice: Some(advice), .. })) => {
-                let advice = advice.for_directory(&settings.data_dir);
-                vec![
-                    format!("{changed}: {refusal}."),
-                    format!("This server is not one of them. {advice}."),
-                ]
-            }
-            (None, Some(refusal)) => vec![format!("{changed}: {refusal}.")],
-            (None, None) => {
-                let command = command(settings, &self.next_options(options));
-                vec![format!("{changed}. To carry out this plan, run:"), format!("  {command}")]
-            }
-        };
-        // The guides pipe the last line into a shell, and a refusal can quote the names of keys.
-        let is_refused = self.cluster.is_none() && !self.is_ok() && options.mode == Mode::Rescue;
-        if is_refused {
-            next.push("There is no command to run.".to_owned());
-        }
-        format!("{plan}\n{}", escape_lines(next))
-    }
-
-    /// The options that carry out the plan.
-    pub fn next_options(&self, options: &Options) -> Options {
-        let Plan { missing, working, ending_timelines, .. } = &self.plan;
-        let mut confirmed_timelines: Vec<_> = ending_timelines.iter().cloned().collect();
-        if confirmed_timelines.is_empty() {
-            confirmed_timelines.push(NO_TIMELINES.to_owned());
-        }
-        Options {
-            applies: true,
-            confirmed_timelines,
-            lost: missing.clone(),
-            stop: working.clone(),
-            timeline: self.plan.restored_timeline.clone().or(options.timeline.clone()),
-            ..options.clone()
-        }
-    }
-}
-
-fn done(cluster: &NewCluster, settings: &Settings, options: &Options) -> Vec<String> {
-    let others = match settings.cluster_size {
-        Some(_) => "Empty servers and those that were stopped join it by themselves",
-        None => "Without --join, add further members with `quoratectl member add`",
-    };
-    let mut lines: Vec<_> = cluster.notes.iter().map(|note| format!("Note: {note}.")).collect();
-    let action = if options.restore.is_some() { "Restored" } else { "Rescued" };
-    lines.push(format!(
-        "{action}: this server is now the only member of a new cluster, at {}. Its old files were \
-         moved aside.",
-        cluster.summary()
-    ));
-    lines.push(format!(
-        "{others}. If another server cannot join because of its old data, run `quorate rescue` \
-         there: it shows what only that server has, and what to do."
-    ));
-    lines
-}
-
-fn command(settings: &Settings, options: &Options) -> String {
-    let name = if options.restore.is_some() { "restore" } else { "rescue" };
-    let mut words = vec![format!("quorate {name} --data-dir={}", settings.data_dir)];
-    words.push(format!("--apply={}", options.confirmed_timelines.join(",")));
-    match options.restore {
-        None | Some(RecoveryTarget::Latest) => {}
-        Some(RecoveryTarget::Revision(revision)) => words.push(format!("--at={revision}")),
-        // Not as the operator has written it: "5m" would be later by the time of this command.
-        Some(time @ RecoveryTarget::Time(_)) => words.push(format!("--at={time}")),
-    }
-    let lost = Some(options.lost.join(",")).filter(|names| !names.is_empty());
-    let stop = Some(options.stop.join(",")).filter(|names| !names.is_empty());
-    let Options { timeline, key_file, .. } = options;
-    let values =
-        [("lost", &lost), ("stop", &stop), ("timeline", timeline), ("backup-key-file", key_file)];
-    let values = values.into_iter();
-    let values = values.filter_map(|(flag, value)| Some((flag, value.as_ref()?)));
-    let values = values.chain(options.from.iter().map(|from| ("from", from)));
-    words.extend(values.map(|(flag, value)| format!("--{flag}={}", shell::quote(value))));
-    words.extend(options.bump_revision.map(|count| format!("--bump-revision={count}")));
-    let switches = [
-        ("--ignore-backup", options.ignores_backup),
-        ("--without-auth", options.omits_auth),
-        ("--with-leased-keys", options.keeps_leased_keys),
-        ("--without-leased-keys", options.omits_leased_keys),
-        ("--accept-split-brain", options.accepts_split_brain),
-    ];
-    words.extend(switches.iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag.to_string()));
-    words.join(" ")
 }

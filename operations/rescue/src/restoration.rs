@@ -173,6 +173,7 @@ impl Restoration {
             size: None,
             timeline: Some(timeline),
             options,
+            auth: None,
             omitted: if options.without_leases { leased } else { Vec::new() }.into_iter().collect(),
         };
         Ok((first, notes))

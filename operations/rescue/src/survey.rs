@@ -10,6 +10,7 @@ use quorate_planted::planted;
 use quorate_store::{MemberInfo, TimelineId, UnixMs, wire};
 
 use crate::given::{self, RestoredPoint, download_point, has_no_data};
+use crate::password::Password;
 use crate::rebuild::Replay;
 use crate::server::{Activity, ChangedServer, Client, Server, Transport, proof};
 use crate::source::{Source, Summary};
@@ -99,6 +100,8 @@ pub struct Settings {
     pub random: u64,
     /// The time at which the command began. It gives the first revision (FENCING-1).
     pub now: UnixMs,
+    /// The content of its `--root-password-file`, if that can be read.
+    pub root_password: Option<Password>,
 }
 
 /// Who asks for a rescue.
@@ -111,6 +114,20 @@ pub enum Mode {
     Force = 1,
     /// `--force-new-cluster`: the same, and an only voter also leaves its learners.
     Flag = 2,
+}
+
+/// Whose users and roles a restored cluster has, and whether authentication is enabled.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub enum AuthChoice {
+    /// Those of the restored data, unless the operator must choose (USERS-1).
+    #[default]
+    Default = 0,
+    /// `--restore-auth`: those of the restored data.
+    Restore = 1,
+    /// `--keep-auth`: those of the cluster that is replaced.
+    Keep = 2,
+    /// `--without-auth`: none.
+    Omit = 3,
 }
 
 /// What the operator asks for.
@@ -135,8 +152,8 @@ pub struct Options {
     pub restore: Option<RecoveryTarget>,
     /// The `--backup-to` of a restore, in the form of [`Settings::backup_to`].
     pub backup_to: Option<String>,
-    /// Leave out users and roles.
-    pub omits_auth: bool,
+    /// In a restore: the users and roles of the new cluster.
+    pub auth: AuthChoice,
     /// Further directories, snapshots and backups.
     pub from: Vec<String>,
     /// The key file of those backups.
@@ -157,17 +174,35 @@ pub struct Options {
     pub accepts_split_brain: bool,
     /// The exact number of revisions that the new cluster skips; `None` for the default jump.
     pub bump_revision: Option<u64>,
-    /// Also print the last entry and term of each source.
+    /// Print all changes instead of examples, and the last entry and term of each source.
     pub is_verbose: bool,
 }
 
+impl Options {
+    /// Whether `--lost` has all these names.
+    pub fn names_as_lost(&self, names: &[String]) -> bool {
+        names.iter().all(|name| is_listed(name, &self.lost))
+    }
+
+    /// Whether `--stop` has all these names.
+    pub(crate) fn names_to_stop(&self, names: &[String]) -> bool {
+        names.iter().all(|name| is_listed(name, &self.stop))
+    }
+}
+
+/// Whether the values of a flag contain a name. The flag splits a name that has commas.
+fn is_listed(name: &str, values: &[String]) -> bool {
+    format!(",{},", values.join(",")).contains(&format!(",{name},"))
+}
+
 wire! { enum Mode as u8 { Rescue, Force, Flag } else "mode of a rescue" }
+wire! { enum AuthChoice as u8 { Default, Restore, Keep, Omit } else "choice of users" }
 wire! {
     struct Options {
         mode, applies, lost, stop, timeline, from, ignores_backup, omits_leased_keys,
         keeps_leased_keys, is_latest_point,
         accepts_split_brain, bump_revision, is_verbose, key_file, from_revision, closed, restore,
-        omits_auth, confirmed_timelines, backup_to
+        auth, confirmed_timelines, backup_to
     }
 }
 

@@ -1,6 +1,10 @@
 //! Plans as golden texts, without processes. `UPDATE=1` writes them to `testdata`.
 //!
-//! All data comes from the sample backup, which has written the key `k` up to revision 30.
+//! In this file, all data comes from the sample backup, which has written the key `k` up to
+//! revision 30.
+
+mod options;
+mod states;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -35,6 +39,8 @@ struct MemorySite {
     backup: TempDir,
     /// A peer URL that accepts connections, but does not respond.
     frozen_url: Option<&'static str>,
+    /// The sources in `--from`, with their names.
+    given: Vec<(String, MemoryDisk)>,
 }
 
 fn url(name: &str) -> String {
@@ -96,7 +102,8 @@ impl Site for MemorySite {
     }
 
     fn command(&mut self) -> Transport {
-        Rc::new(|_| Err("these tests have no --from".to_owned()))
+        let given = Given(self.given.clone());
+        Rc::new(move |request| Ok(respond(&given, request.into(), true).into()))
     }
 
     fn scratch(&mut self) -> Result<Journal<MemoryDisk>, LogError> {
@@ -140,6 +147,7 @@ impl MemorySite {
             local: url(name),
             backup,
             frozen_url: None,
+            given: Vec::new(),
         }
     }
 
@@ -279,7 +287,7 @@ fn a_damaged_record_is_given_up_only_by_name() {
         };
         assert!(text.contains(&format!("{folder}/record")), "{text}");
         let plan = site.follow_plan(&Options { timeline: Some(kept), ..options }, 0xa);
-        assert!(plan.contains("LOST"), "{plan}");
+        assert!(plan.starts_with("The loss cannot be fully known"), "{plan}");
     }
 }
 

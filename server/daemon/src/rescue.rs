@@ -27,7 +27,9 @@ use quorate_net::tls::Tls;
 use quorate_node::data_dir::{self, aside};
 use quorate_node::disk::{DirLock, FsDisk};
 use quorate_proto::shell::quote_path;
-use quorate_rescue::{Given, Mode, Options, Outcome, Settings, Step, WriteError};
+use quorate_rescue::{
+    Given, Mode, Options, Outcome, RescueReport, RescueStatus, Settings, Step, WriteError,
+};
 
 use self::caller::{Caller, LocalCaller, Reporter};
 pub use self::caller::{Observer, Worker};
@@ -48,6 +50,8 @@ const MAX_RESTART_CHECKS: usize = 1_200;
 const ONLY_JOINS: &str = "A server whose files were moved only joins an existing cluster. Without \
     --join, it waits or exits until you add it with `quoratectl member add`, and restart it with \
     the new settings.";
+const NOT_SERVING: &str =
+    "The new member does not serve yet: see the server's log. Do not start over.";
 const MAY_CREATE: &str =
     "The server may now create an empty cluster, unless it is restarted first.";
 
@@ -128,7 +132,7 @@ fn rescue_stopped(
         aside::finish_interrupted(disk.path())?;
     }
     let (mut config, description) = read_config(options)?;
-    let (outcome, text) = quorate_net::runtime()?.block_on(async {
+    let (_, mut report) = quorate_net::runtime()?.block_on(async {
         join::fill_defaults(&mut config).await?;
         config.member.data_dir = disk.path().to_owned();
         let urls = [&config.listen_client_urls[..], &config.listen_peer_urls];
@@ -138,14 +142,11 @@ fn rescue_stopped(
         let options = options.clone();
         blocking(move || server.rescue(&options, Rc::new(caller), Some(description))).await
     })?;
-    if !outcome.is_ok() {
-        return Ok(Response::Refused(text));
+    if report.status == RescueStatus::Done {
+        aside::finish_interrupted(disk.path())?;
+        report.messages.push("The server is not running: start it.".to_owned());
     }
-    if !options.applies {
-        return Ok(Response::Done(text));
-    }
-    aside::finish_interrupted(disk.path())?;
-    Ok(Response::Done(text + "\nThe server is not running: start it."))
+    Ok(Response::Rescue(report))
 }
 
 fn move_stopped(disk: &FsDisk, may_create: bool) -> Result<Response, WriteError> {
@@ -241,12 +242,12 @@ impl LocalServer {
     ) -> Result<Response, WriteError> {
         match task {
             Task::Rescue(options) => {
-                let (outcome, text) = self.rescue(options, caller, None)?;
-                Ok(match &outcome.cluster {
-                    Some(cluster) => self.await_leader(cluster.id, text),
-                    None if outcome.is_ok() => Response::Done(text),
-                    None => Response::Refused(text),
-                })
+                let (outcome, mut report) = self.rescue(options, caller, None)?;
+                if outcome.cluster.is_some_and(|cluster| !self.await_leader(cluster.id)) {
+                    report.status = RescueStatus::NotServing;
+                    report.messages.push(NOT_SERVING.to_owned());
+                }
+                Ok(Response::Rescue(report))
             }
             Task::MoveAside(may_create) => {
                 let next = if *may_create { MAY_CREATE } else { ONLY_JOINS };
@@ -263,20 +264,20 @@ impl LocalServer {
         }
     }
 
-    fn await_leader(&self, cluster_id: u64, text: String) -> Response {
+    /// Returns whether this cluster has a leader before the timeout.
+    fn await_leader(&self, cluster_id: u64) -> bool {
         for _ in 0..MAX_RESTART_CHECKS {
             let node = self.node().filter(|node| node.cluster_id() == cluster_id);
             if node.is_some_and(|node| node.cluster().status().leader.is_some()) {
-                return Response::Done(text);
+                return true;
             }
             sleep(RESTART_INTERVAL);
         }
-        let problem = "The new member does not serve yet: see the server's log. Do not start over.";
-        Response::NotServing(format!("{text}\n{problem}"))
+        false
     }
 
-    /// Performs `--force-new-cluster`. Also returns the text for the operator.
-    pub(crate) async fn force(self: Arc<Self>) -> Result<(Outcome, String), WriteError> {
+    /// Performs `--force-new-cluster`.
+    pub(crate) async fn force(self: Arc<Self>) -> Result<(Outcome, RescueReport), WriteError> {
         let accepts_split_brain = self.config.member.force_despite_leader;
         let options = Options { applies: true, accepts_split_brain, ..Options::default() };
         let options = Options { mode: Mode::Flag, ..options };
@@ -289,7 +290,7 @@ impl LocalServer {
         options: &Options,
         caller: Rc<dyn Caller>,
         description: Option<String>,
-    ) -> Result<(Outcome, String), WriteError> {
+    ) -> Result<(Outcome, RescueReport), WriteError> {
         let reporter = Reporter::new(caller);
         let mut site = ServerSite::new(self.clone(), reporter.clone());
         let settings = site.settings(data_dir::flag_value(self.path()))?;
@@ -298,14 +299,14 @@ impl LocalServer {
         // Its sources have then failed for no fault of their own.
         reporter.check()?;
         let outcome = outcome?;
-        let text = outcome.text(&settings, options);
+        let report = outcome.report(&settings, options);
         if outcome.cluster.is_some() {
-            tracing::warn!("{text}");
+            tracing::warn!("{}", report.text());
             self.restart();
             if self.restarts.is_some() {
                 reporter.begin(Step::Starting);
             }
         }
-        Ok((outcome, text))
+        Ok((outcome, report))
     }
 }

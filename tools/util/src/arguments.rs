@@ -14,10 +14,11 @@ use quorate_backup_io::Location;
 use quorate_client::cli::time::MOMENT;
 use quorate_daemon::config::Config;
 use quorate_etcd_files::{Options, SnapshotStatus};
-use quorate_rescue::RestoreSettings;
+use quorate_rescue::{AuthChoice, RestoreSettings};
 use quorate_store::TimelineId;
 
 use crate::confirmation::Confirmation;
+use crate::interaction::Interaction;
 use crate::variables::VariablesCommand;
 
 /// The help for `--bump-revision` in `quorate restore`.
@@ -263,8 +264,9 @@ pub struct Import {
 /// Go back to a point in a continuous backup, or to a snapshot.
 ///
 /// If the server of --data-dir is running or has --join, run this on one machine only. It prints a
-/// plan, and the command that carries it out: that stops the old members, keeps their files, and
-/// starts a new cluster, which the other servers join.
+/// plan, and asks. It then stops the old members, keeps their files, and starts a new cluster,
+/// which the other servers join. Without a terminal or --yes, it changes nothing, and prints the
+/// command that carries out the plan.
 ///
 /// Otherwise, it creates a data directory. To restore a static cluster, stop its servers, and run
 /// this for each member with the same --from, --at, --timeline and --initial-cluster, and the
@@ -303,17 +305,44 @@ pub struct RestoreBackup {
     /// Restore the keys with a lease or TTL, although their holders may have changed since.
     #[arg(long, conflicts_with = "without_leased_keys")]
     pub with_leased_keys: bool,
+    /// Keep this cluster's users, roles and passwords, as in a refresh of staging.
+    ///
+    /// Authentication stays enabled or disabled, too. This needs the plan of a whole cluster.
+    #[arg(long, conflicts_with_all = ["restore_auth", "without_auth", "list"])]
+    pub keep_auth: bool,
+    /// Restore the source's users, roles and passwords, although it may be another cluster's.
+    #[arg(long, conflicts_with = "without_auth")]
+    pub restore_auth: bool,
     /// The new member.
     #[command(flatten)]
     pub member: Restore,
     #[command(flatten)]
     pub(crate) confirmation: Confirmation,
+    #[command(flatten)]
+    pub(crate) interaction: Interaction,
 }
 
 impl RestoreBackup {
     /// The changes to the restored state.
     pub(crate) fn settings(&self) -> RestoreSettings {
         RestoreSettings { keeps_leased_keys: self.with_leased_keys, ..self.member.settings(true) }
+    }
+
+    pub(crate) fn auth(&self) -> AuthChoice {
+        if self.keep_auth {
+            AuthChoice::Keep
+        } else if self.restore_auth {
+            AuthChoice::Restore
+        } else if self.member.without_auth {
+            AuthChoice::Omit
+        } else {
+            AuthChoice::Default
+        }
+    }
+
+    /// Whether a flag is set that only the plan of a whole cluster has.
+    pub(crate) fn has_plan_flag(&self) -> bool {
+        self.keep_auth || self.confirmation != Confirmation::default()
     }
 
     /// The first flag that is set and applies only to a continuous backup.

@@ -15,7 +15,7 @@ use quorate_etcd_files::{
 use quorate_log::LogError;
 use quorate_node::disk::FsDisk;
 use quorate_node::{Plan, data_dir, random};
-use quorate_rescue::{Mode, Options, Past, Restoration, RestoreSettings};
+use quorate_rescue::{Mode, NewCluster, Options, Past, Restoration, RestoreSettings};
 use quorate_store::TimelineId;
 
 use crate::arguments::{Import, Restore, SnapshotCommand, UtilCommand, WriteOut};
@@ -46,7 +46,7 @@ pub fn execute(command: &UtilCommand, command_line: fn() -> clap::Command) -> Do
         }) => {
             let mut target = target.clone();
             settings.complete(&mut target, &MEMBER_FLAGS)?;
-            restore_snapshot(file, &target, target.settings(false), *skip_hash_check)
+            restore_snapshot(file, &target, target.settings(false), *skip_hash_check)?.print()
         }
         UtilCommand::ForceNewCluster { data_dir, ignore_backup } => {
             interrupts::watch()?;
@@ -83,7 +83,7 @@ pub fn execute(command: &UtilCommand, command_line: fn() -> clap::Command) -> Do
 fn perform_on_server(data_dir: Option<&Path>, task: Task, settings: &mut ServerSettings) -> Done {
     let data_dir = settings.data_dir(data_dir)?;
     settings.add_stored(&data_dir);
-    perform(&data_dir, task, settings)
+    perform(&data_dir, &task, settings)
 }
 
 /// Checks every record of a data directory.
@@ -130,7 +130,7 @@ pub(crate) fn restore_snapshot(
     command: &Restore,
     settings: RestoreSettings,
     skip_hash_check: bool,
-) -> Done {
+) -> Result<Created, Box<dyn Error>> {
     let check = if skip_hash_check { HashCheck::Skipped } else { HashCheck::Required };
     let database = etcd_files::open_unverified(file, check)?;
     restore(file, command, settings, Source { database: &database, check, etcd_dir: None }, None)
@@ -155,7 +155,7 @@ fn import(command: &Import) -> Done {
         let (database, etcd_dir) = DataDir::open(file, wal_dir, prefix)?;
         let source =
             Source { database: &database, check: HashCheck::Skipped, etcd_dir: Some(etcd_dir) };
-        return restore(file, &command.restore, settings, source, Some(command));
+        return restore(file, &command.restore, settings, source, Some(command))?.print();
     }
     if wal_dir.is_some() || !command.v2_prefix.is_empty() {
         let error = "--wal-dir and --v2-prefix require an etcd data directory, not a file";
@@ -170,7 +170,7 @@ fn import(command: &Import) -> Done {
         return Err(named(file, &error).into());
     }
     let source = Source { database: &database, check: HashCheck::IfPresent, etcd_dir: None };
-    restore(file, &command.restore, settings, source, Some(command))
+    restore(file, &command.restore, settings, source, Some(command))?.print()
 }
 
 /// Refuses the risks that the command does not accept, and names their flags.
@@ -197,6 +197,20 @@ fn check_risks(risks: &[ImportRisk], command: &Import) -> Result<(), String> {
     if refusals.is_empty() { Ok(()) } else { Err(refusals.join(". Also, ")) }
 }
 
+/// A new data directory.
+pub(crate) struct Created {
+    pub(crate) cluster: NewCluster,
+    /// What it has, and what the operator does next.
+    pub(crate) lines: Vec<String>,
+}
+
+impl Created {
+    pub(crate) fn print(&self) -> Done {
+        self.cluster.notes.iter().for_each(note);
+        print_lines(&self.lines)
+    }
+}
+
 /// The files of etcd that a new data directory is made from.
 struct Source<'a> {
     database: &'a Database,
@@ -211,7 +225,7 @@ fn restore(
     settings: RestoreSettings,
     source: Source<'_>,
     import_command: Option<&Import>,
-) -> Done {
+) -> Result<Created, Box<dyn Error>> {
     let Source { database, check, etcd_dir } = source;
     let config = command.config()?;
     let plan = bootstrap::plan_offline(&config)?;
@@ -249,19 +263,22 @@ fn restore(
         }
         Ok(cluster)
     })?;
-    cluster.notes.iter().for_each(note);
     let compacted = match compacted {
         -1 => String::new(),
         compacted => format!(" History is compacted up to revision {compacted}."),
     };
-    print(format!("Created {} at {}.", directory.display(), cluster.summary()))?;
-    print(format!(
-        "It contains {} (including any deleted keys still in history) and {}.{compacted}",
-        count(keys, "key"),
-        count(leases, "lease"),
-    ))?;
-    print(describe_needs(&cluster))?;
-    print_lines(Restore::next_step(&config.member.name, plan.first_members().count()).lines())
+    let mut lines = vec![
+        format!("Created {} at {}.", directory.display(), cluster.summary()),
+        format!(
+            "It contains {} (including any deleted keys still in history) and {}.{compacted}",
+            count(keys, "key"),
+            count(leases, "lease"),
+        ),
+        describe_needs(&cluster),
+    ];
+    let next_step = Restore::next_step(&config.member.name, plan.first_members().count());
+    lines.extend(next_step.lines().map(String::from));
+    Ok(Created { cluster, lines })
 }
 
 /// As [`layout::create`], but a signal before [`interrupts::commit_directory`] leaves no files.

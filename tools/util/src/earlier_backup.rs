@@ -29,7 +29,7 @@ pub(crate) fn advise(
         return done;
     }
     if let Err(error) = done {
-        note(error);
+        return Err(format!("{error}. Note: {}", advice.join("; ")).into());
     }
     advice.into_iter().for_each(note);
     Ok(is_ok)

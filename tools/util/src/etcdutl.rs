@@ -68,7 +68,7 @@ fn status(file: &Path, write_out: WriteOut) -> Done {
 
 fn restore(file: &Path, mut target: Restore, skip_hash_check: bool) -> Done {
     ServerSettings::from_environment().complete(&mut target, &SERVER_FLAGS)?;
-    restore_snapshot(file, &target, target.settings(false), skip_hash_check)
+    restore_snapshot(file, &target, target.settings(false), skip_hash_check)?.print()
 }
 
 fn warn_if_set(flag: &str, is_set: bool) {

@@ -2,7 +2,7 @@
 
 use std::error::Error;
 use std::fmt::{self, Display};
-use std::io::{self, Write as _};
+use std::io::{self, IsTerminal as _, Write as _};
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -26,6 +26,18 @@ impl Display for MissingDataDir {
 
 impl Error for MissingDataDir {}
 
+/// The error of a command whose output would have ended with another command.
+#[derive(Debug)]
+pub(crate) struct NoPlan(pub(crate) Box<dyn Error>);
+
+impl Display for NoPlan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl Error for NoPlan {}
+
 /// Prints the error, if any, and returns the exit code.
 pub fn finish(done: Done) -> ExitCode {
     match done {
@@ -33,9 +45,22 @@ pub fn finish(done: Done) -> ExitCode {
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
             note(&error);
+            // After the error, so that it is also the last line with `2>&1`.
+            if error.is::<NoPlan>() {
+                print_no_command();
+            }
             // As for any other missing argument.
             if error.is::<MissingDataDir>() { ExitCode::from(2) } else { ExitCode::FAILURE }
         }
+    }
+}
+
+/// Ends the output of a restore or a rescue that has failed. Scripts may pass its last line to a
+/// shell, which must neither run the prose of an error, nor succeed on empty input.
+pub(crate) fn print_no_command() {
+    if !io::stdout().is_terminal() {
+        // The command fails anyway.
+        let _ = print("There is no command to run.");
     }
 }
 

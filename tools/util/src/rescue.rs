@@ -3,25 +3,27 @@
 use std::path::{Path, PathBuf};
 
 use clap::Parser;
+use quorate_backup_io::ScratchDisk;
 use quorate_daemon::rescue::{Response, Task, execute};
 use quorate_rescue::{Given, Options};
 
 use crate::confirmation::Confirmation;
+use crate::interaction::Interaction;
 use crate::observer::Terminal;
-use crate::output::{Done, print_lines};
-use crate::owner::act_as_owner;
+use crate::output::{Done, Result, print_lines};
+use crate::owner::{Owner, act_as_owner};
 use crate::settings::ServerSettings;
 use crate::{given, interrupts, progress};
 
 /// Bring back a cluster that has lost its quorum or has damaged data.
 ///
 /// Run this on the host of any server that is left. It reads this data directory, the other
-/// servers and the backup, and prints a plan: which data it found, and what would be lost. Without
-/// --apply, it changes nothing.
+/// servers and the backup, and prints a plan: which data it found, and what would be lost. On a
+/// terminal, it then asks. Without a terminal or --yes, it changes nothing, and prints the command
+/// that carries out the plan.
 ///
-/// With --apply, it stops the old members that the plan names, and makes this server the only
-/// member of a new cluster. The old files are kept. It refuses if the cluster can recover by
-/// itself.
+/// The rescue stops the old members that the plan names, and makes this server the only member of a
+/// new cluster. The old files are kept. It refuses if the cluster can recover by itself.
 ///
 /// If the server is not running, its settings come from the ETCD_* variables, from its last start,
 /// and from /etc/default/quorate.
@@ -53,9 +55,8 @@ pub struct Rescue {
     /// Skip all leases, and the keys with a lease or TTL, such as locks and Patroni's leader key.
     #[arg(long)]
     without_leased_keys: bool,
-    /// Also print the last log entry and Raft term of each source.
-    #[arg(long)]
-    verbose: bool,
+    #[command(flatten)]
+    interaction: Interaction,
 }
 
 /// Executes `quorate rescue`.
@@ -63,6 +64,10 @@ pub struct Rescue {
 /// # Errors
 /// The text for the operator.
 pub fn rescue(command: &Rescue) -> Done {
+    command.interaction.finish(run(command))
+}
+
+fn run(command: &Rescue) -> Done {
     interrupts::watch()?;
     let mut settings = ServerSettings::from_environment();
     let data_dir = settings.data_dir(command.data_dir.as_deref())?;
@@ -79,10 +84,10 @@ pub fn rescue(command: &Rescue) -> Done {
         keeps_leased_keys: command.with_leased_keys,
         omits_leased_keys: command.without_leased_keys,
         bump_revision: command.bump_revision,
-        is_verbose: command.verbose,
+        is_verbose: command.interaction.verbose,
         ..command.confirmation.options()
     };
-    perform(&data_dir, Task::Rescue(options), &settings)
+    replace_cluster(&data_dir, options, &settings, &command.interaction)
 }
 
 /// A path or URL for a printed command, which must work from any directory.
@@ -93,19 +98,41 @@ pub(crate) fn absolute(source: &str) -> String {
     }
 }
 
-pub(crate) fn perform(data_dir: &Path, mut task: Task, settings: &ServerSettings) -> Done {
+/// Plans a rescue or a restore, and carries it out if the operator agrees.
+pub(crate) fn replace_cluster(
+    data_dir: &Path,
+    mut options: Options,
+    settings: &ServerSettings,
+    interaction: &Interaction,
+) -> Done {
     let owner = act_as_owner(data_dir)?;
-    let given = match &mut task {
-        Task::Rescue(options) => given::open(&owner, options).map_err(|error| error.to_string())?,
-        Task::MoveAside(_) | Task::ResetRootPassword => Given(Vec::new()),
-    };
-    let result = progress::during("waiting for the server", || {
-        execute(&owner.dir, &task, given, &Terminal, |options| settings.for_rescue(&owner, options))
-    });
-    match result.map_err(|error| error.to_string())? {
-        Response::Done(text) => print_lines(text.lines()),
-        Response::Refused(text) | Response::NotServing(text) => {
-            print_lines(text.lines()).map(|_| false)
+    // Both steps read this one download, so a backup that grows meanwhile does not move the point.
+    let Given(sources) = given::open(&owner, &mut options).map_err(|error| error.to_string())?;
+    interaction.plan_and_apply(&options, |options| {
+        let task = Task::Rescue(options.clone());
+        match send(&owner, &task, Given(sources.clone()), settings)? {
+            Response::Rescue(report) => Ok(report),
+            Response::Done(text) => Err(format!("the server has sent no plan, but: {text}").into()),
         }
+    })
+}
+
+/// Performs a task that needs neither a confirmation nor `--from`.
+pub(crate) fn perform(data_dir: &Path, task: &Task, settings: &ServerSettings) -> Done {
+    match send(&act_as_owner(data_dir)?, task, Given(Vec::new()), settings)? {
+        Response::Rescue(report) => print_lines(report.text().lines()).map(|_| report.is_ok()),
+        Response::Done(text) => print_lines(text.lines()),
     }
+}
+
+fn send(
+    owner: &Owner,
+    task: &Task,
+    given: Given<ScratchDisk>,
+    settings: &ServerSettings,
+) -> Result<Response> {
+    let result = progress::during("waiting for the server", || {
+        execute(&owner.dir, task, given, &Terminal, |options| settings.for_rescue(owner, options))
+    });
+    Ok(result.map_err(|error| error.to_string())?)
 }

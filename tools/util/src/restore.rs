@@ -5,26 +5,29 @@ use std::cell::RefCell;
 use std::error::Error;
 use std::path::Path;
 
-use quorate_backup::{BackupError, RecoveryTarget, Repository, Restored, Timelines, check_past};
+use quorate_backup::{RecoveryTarget, Repository, Restored, Timelines, check_past};
 use quorate_backup_io::{ScratchDisk, await_target, wall_clock};
 use quorate_client::cli::progress::Progress;
 use quorate_daemon::bootstrap;
 use quorate_daemon::config::parse_recovery_target;
-use quorate_daemon::rescue::{Task, is_running, normalize_location};
+use quorate_daemon::rescue::{is_running, normalize_location};
 use quorate_daemon::restore::{RestoreError, write};
 use quorate_rescue::{Locks, Options, Past, Restoration, explain};
 use quorate_store::TimelineId;
+use serde_json::json;
 
 use crate::arguments::{Restore, RestoreBackup};
 use crate::commands::{
-    create_directory, describe_needs, read_backup_location, restore_snapshot, with_new_id_if_alone,
+    Created, create_directory, describe_needs, read_backup_location, restore_snapshot,
+    with_new_id_if_alone,
 };
-use crate::confirmation::Confirmation;
 use crate::earlier_backup;
+use crate::interaction::document;
 use crate::interrupts;
+use crate::list::Listing;
 use crate::output::{Done, note, print, print_lines};
 use crate::owner::act_as_owner;
-use crate::rescue::{absolute, perform};
+use crate::rescue::{absolute, replace_cluster};
 use crate::settings::{MEMBER_FLAGS, ServerSettings};
 
 /// Executes `quorate restore`.
@@ -32,6 +35,15 @@ use crate::settings::{MEMBER_FLAGS, ServerSettings};
 /// # Errors
 /// The text for the operator. No data directory is left then.
 pub fn restore(command: &RestoreBackup) -> Done {
+    let done = with_settings(command);
+    if command.list && !command.interaction.is_json() {
+        return done;
+    }
+    command.interaction.finish(done)
+}
+
+/// Completes the flags with the server's settings, and runs the command.
+fn with_settings(command: &RestoreBackup) -> Done {
     interrupts::watch()?;
     let mut command = command.clone();
     let mut settings = ServerSettings::from_environment();
@@ -61,19 +73,25 @@ fn run(command: &RestoreBackup, given: &Restore, settings: &ServerSettings) -> D
         note(format!("{} (flags take precedence)", settings.describe()));
     }
     if let Some(file) = file {
-        return restore_snapshot(
-            file,
-            &command.member,
-            command.settings(),
-            command.skip_hash_check,
-        );
+        let created =
+            restore_snapshot(file, &command.member, command.settings(), command.skip_hash_check)?;
+        return print_created(command, &created);
     }
     let url = command.from.as_deref().or(command.member.backup_to());
     let url = url.ok_or("pass a snapshot file or a backup location with --from")?;
-    if command.list {
-        return print_lines(list(&command.member.location(url).open()?)?);
+    if !command.list {
+        return print_created(command, &restore_backup(command, url)?);
     }
-    restore_backup(command, url)
+    let listing = Listing::read(command.member.location(url).open()?)?;
+    if command.interaction.is_json() { print(listing.json()) } else { print_lines(listing.lines()) }
+}
+
+fn print_created(command: &RestoreBackup, created: &Created) -> Done {
+    if !command.interaction.is_json() {
+        return created.print();
+    }
+    let messages = [&created.cluster.notes[..], &created.lines].concat();
+    print(document("done", &messages, &json!({"cluster": created.cluster.json()})))
 }
 
 /// Returns the snapshot file in `--from`, or `None` for a continuous backup.
@@ -97,7 +115,7 @@ fn check_flags(command: &RestoreBackup, file: Option<&Path>) -> Result<(), Strin
     if file.is_none() && command.skip_hash_check {
         return Err("--skip-hash-check requires a snapshot file in --from".to_owned());
     }
-    if command.member.data_dir.is_none() && command.confirmation != Confirmation::default() {
+    if command.member.data_dir.is_none() && command.has_plan_flag() {
         return Err("the plan of a restore needs the server's --data-dir".to_owned());
     }
     if let Some((file, flag)) = file.zip(command.backup_only_flag()) {
@@ -127,7 +145,7 @@ fn needs_plan(command: &RestoreBackup, data_dir: &Path) -> bool {
     if command.list {
         return false;
     }
-    if command.member.has_join() || command.confirmation != Confirmation::default() {
+    if command.member.has_join() || command.has_plan_flag() {
         return true;
     }
     let has_peers = command.member.initial_cluster.as_ref().is_some_and(|all| all.contains(','));
@@ -169,16 +187,17 @@ fn restore_cluster(
         from: from.map(absolute).into_iter().collect(),
         key_file: key_file.map(|file| absolute(&file.path().to_string_lossy())),
         backup_to: backup_to.map(normalize_location),
-        omits_auth: member.without_auth,
+        auth: command.auth(),
         keeps_leased_keys: command.with_leased_keys,
         omits_leased_keys: member.without_leased_keys,
         bump_revision: member.bump_revision,
+        is_verbose: command.interaction.verbose,
         ..command.confirmation.options()
     };
-    perform(data_dir, Task::Rescue(options), settings)
+    replace_cluster(data_dir, options, settings, &command.interaction)
 }
 
-fn restore_backup(command: &RestoreBackup, url: &str) -> Done {
+fn restore_backup(command: &RestoreBackup, url: &str) -> Result<Created, Box<dyn Error>> {
     let config = command.member.config()?;
     let owner = act_as_owner(&config.member.data_dir)?;
     let plan = bootstrap::plan_offline(&config)?;
@@ -227,14 +246,16 @@ fn restore_backup(command: &RestoreBackup, url: &str) -> Done {
         Ok(cluster)
     });
     let cluster = created.map_err(|error| error as Box<dyn Error>)?;
-    let summary = cluster.summary();
-    let needs = describe_needs(&cluster);
-    cluster.notes.into_iter().for_each(note);
-    print(format!("Created {} at {summary}.", config.member.data_dir.display()))?;
-    print(needs)?;
+    let mut lines = vec![
+        format!("Created {} at {}.", config.member.data_dir.display(), cluster.summary()),
+        describe_needs(&cluster),
+    ];
     let next_step = Restore::next_step(&config.member.name, plan.first_members().count());
-    let backup = location.is_none().then_some("Use an empty location for --backup-to.");
-    print_lines(next_step.lines().chain(backup))
+    lines.extend(next_step.lines().map(String::from));
+    if location.is_none() {
+        lines.push("Use an empty location for --backup-to.".to_owned());
+    }
+    Ok(Created { cluster, lines })
 }
 
 /// The locks at the end of the source's latest timeline, if that can be restored. `restored` is a
@@ -268,48 +289,4 @@ fn source_revision(source: &Timelines, past: &Past) -> u64 {
         return 0;
     }
     revision
-}
-
-/// The periods of all timelines, with headings if there are several.
-fn list(location: &Repository) -> Result<Vec<String>, BackupError> {
-    let timelines = location.timelines()?;
-    if timelines.iter().all(|folder| folder.end().is_none()) && !timelines.has_unread_timeline() {
-        return Err(BackupError::NoCopy);
-    }
-    let open: Vec<_> = timelines.open().iter().map(|folder| folder.id()).collect();
-    let mut lines = Vec::new();
-    for folder in timelines.iter() {
-        let id = folder.id();
-        if let Some(error) = folder.read_error() {
-            let remark = if open.contains(&id) { "" } else { " (replaced)" };
-            lines.push(format!("timeline {id}{remark}: cannot be read: {error}"));
-            continue;
-        }
-        if folder.end().is_none() {
-            lines.push(format!("timeline {id}: no full copy"));
-            lines.extend(folder.damage().map(|damage| format!("warning: {damage}")));
-            continue;
-        }
-        let remark = if open == [id] {
-            " (the latest)"
-        } else if open.contains(&id) {
-            ""
-        } else if folder.has_data() {
-            " (replaced)"
-        } else {
-            " (never used)"
-        };
-        if timelines.iter().count() > 1 {
-            lines.push(format!("timeline {id}{remark}:"));
-        }
-        let repository = location.timeline(id);
-        lines.extend(repository.describe_periods(&repository.catalog()?));
-        let end = folder.check_end().and_then(|()| folder.check_record());
-        lines.extend(end.err().map(|error| format!("warning: {error}")));
-    }
-    if open.len() > 1 {
-        lines
-            .push("No timeline replaces all the others, so a restore needs --timeline.".to_owned());
-    }
-    Ok(lines)
 }

@@ -4,6 +4,14 @@ use super::{Auth, Role, User};
 use crate::{Difference, StatePart};
 
 impl Auth {
+    /// Whether both give the same clients the same access. Logins do not count.
+    pub fn is_like(&self, other: &Self) -> bool {
+        let mut difference = Difference::default();
+        self.add_difference(other, &mut difference);
+        other.add_difference(self, &mut difference);
+        difference == Difference::default()
+    }
+
     pub(crate) fn add_difference(&self, other: &Self, difference: &mut Difference) {
         let Self {
             enabled,

@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use quorate_backup::Download;
-use quorate_rescue::{Options, Step};
+use quorate_rescue::{Options, RescueReport, Step};
 use quorate_store::wire;
 
 /// What a command asks for.
@@ -19,15 +19,13 @@ pub enum Task {
     ResetRootPassword,
 }
 
-/// The result of a task that has not failed. Each variant has the text for the operator.
+/// The result of a task that has not failed.
 #[derive(Clone, Debug)]
 pub enum Response {
-    /// The task was carried out, or its plan can be.
+    /// The plan, the refusal or the result of [`Task::Rescue`].
+    Rescue(RescueReport),
+    /// Another task was carried out, with this text for the operator.
     Done(String),
-    /// The text explains why no cluster was created.
-    Refused(String),
-    /// The new cluster was written, but its member does not serve yet.
-    NotServing(String),
 }
 
 /// How far a rescue is.
@@ -85,7 +83,7 @@ wire! {
     } else "task of a command"
 }
 wire! {
-    enum Response { 1 => Done(text), 2 => Refused(text), 3 => NotServing(text), } else "result"
+    enum Response { 1 => Rescue(report), 2 => Done(text), } else "result"
 }
 wire! {
     enum Message {

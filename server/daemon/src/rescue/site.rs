@@ -22,7 +22,8 @@ use quorate_node::data_dir::aside;
 use quorate_node::disk::FsDisk;
 use quorate_node::{journal_config, random};
 use quorate_rescue::{
-    ClusterId, Host as _, NewCluster, NewMember, Settings, Site, Transport, WriteError, respond,
+    ClusterId, Host as _, NewCluster, NewMember, Password, Settings, Site, Transport, WriteError,
+    respond,
 };
 use tokio::time::timeout;
 
@@ -31,6 +32,7 @@ use super::local::{LocalServer, lock};
 use crate::bootstrap::client::Client;
 use crate::config::InitialCluster;
 use crate::join::probe::{PostError, post, resolve};
+use crate::root_password::RootPassword;
 
 /// Timeout of a connection, after which a server counts as missing. It allows for a lost packet.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(4);
@@ -76,7 +78,18 @@ impl ServerSite {
             empty_bytes: EMPTY_SEGMENTS * segment_bytes,
             now: quorate_backup_io::wall_clock(),
             random: u64::from_le_bytes(random()).max(1),
+            root_password: self.root_password(),
         })
+    }
+
+    /// Without it, a restore asks for the operator's choice in more cases (USERS-1).
+    fn root_password(&self) -> Option<Password> {
+        let path = self.server.config.root_password_file.as_deref()?;
+        // The server has emptied a pipe at its start, and a second read would block.
+        if !path.is_file() {
+            return None;
+        }
+        RootPassword::read(path).text().ok().map(|text| Password(text.to_owned()))
     }
 
     /// The peer URLs in `--join` or `--initial-cluster`.

@@ -232,10 +232,13 @@ impl Server<'_> {
             forced = local.force() => forced,
             () = &mut self.stop => return Ok(None),
         };
-        let (outcome, text) = forced.map_err(|error| ServeError::Force(error.to_string()))?;
+        let (outcome, report) = forced.map_err(|error| ServeError::Force(error.to_string()))?;
         if outcome.cluster.is_none() && !outcome.is_alone {
             let advice = force_advice(outcome.plan.refusal.as_ref());
-            return Err(ServeError::Force(format!("{} {advice}", text.replace('\n', " "))));
+            return Err(ServeError::Force(format!(
+                "{} {advice}",
+                report.text().replace('\n', " ")
+            )));
         }
         tracing::warn!(
             "this member is the only one of its cluster; remove --force-new-cluster now"

@@ -83,7 +83,7 @@ fn a_restore_gives_up_lost_uploads() {
     let cluster = without_last_upload();
     let refusal = cluster.run_on(0, RESTORE).failure();
     let plan = cluster.follow_plan(0, &format!("{RESTORE} {}", suggested_flag(&refusal, "--at=")));
-    assert!(plan.starts_with("LOST"), "{plan}");
+    assert!(plan.contains("the last writes of timeline"), "{plan}");
     wait_healthy(&cluster);
     assert_eq!(cluster.get("key"), "good");
 }
@@ -95,7 +95,7 @@ fn a_rescue_gives_up_lost_uploads() {
     let refusal = cluster.run_on(0, RESCUE).failure();
     let choice = suggested_flag(&refusal, "--timeline=");
     let plan = cluster.follow_plan(0, &format!("{RESCUE} {choice}"));
-    assert!(plan.starts_with("LOST"), "{plan}");
+    assert!(plan.contains("the last writes of timeline"), "{plan}");
     wait_healthy(&cluster);
     assert_eq!(cluster.get("key"), "good");
 }

@@ -6,6 +6,7 @@ mod backup;
 mod bad_input;
 mod certificates;
 mod check;
+mod confirmation;
 mod conformance;
 mod conversion;
 mod damage;
@@ -46,6 +47,8 @@ mod secrets;
 mod security;
 mod shutdown;
 mod small_site;
+#[cfg(target_os = "linux")]
+mod staging;
 mod startup;
 mod stored;
 #[cfg(target_os = "linux")]

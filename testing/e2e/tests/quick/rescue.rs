@@ -170,7 +170,8 @@ fn a_single_member_keeps_what_precedes_a_hole_and_the_plan_lists_the_rest() {
     let error = member.process().wait().failure();
     assert!(error.contains("`quorate rescue --data-dir="), "{error}");
     let plan = follow_plan(&member, &[]);
-    assert!(plan.starts_with("LOST") && plan.contains("key \"k16\""), "{plan}");
+    assert!(plan.starts_with("The loss cannot be fully known"), "{plan}");
+    assert!(plan.contains("\nLOST") && plan.contains("key \"k16\""), "{plan}");
     member.restart();
     member.wait_ready();
     assert_eq!(count_keys(&member), 15);
@@ -404,9 +405,10 @@ fn the_plan_lists_the_writes_after_a_hole_in_the_timeline_that_it_gives_up() {
     write_keys(std::slice::from_ref(&member));
     member.stop();
     flip_value(&member, 2);
-    let plan = rescue(&member, &["--from", &snapshot, "--timeline", &snapshot]).success();
+    let plan =
+        rescue(&member, &["--from", &snapshot, "--timeline", &snapshot, "--verbose"]).success();
     let losses = plan.split("Timeline of").next().unwrap();
-    assert!(plan.starts_with("LOST") && losses.contains("key \"k19\""), "{plan}");
+    assert!(losses.contains("\nLOST") && losses.contains("key \"k19\""), "{plan}");
 }
 
 /// Rolls the first two servers back to a time when they had the first half of the keys, and lets

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use quorate_log::{Identity, scan};
 use quorate_member::{Committed, DiskValues, Fence, MovedWrites, Opened, has_no_state};
-use quorate_rescue::{Items, Outcome};
+use quorate_rescue::{Category, ItemChange, Items, Outcome, Subject};
 use quorate_store::{Command, Operation, ValueAt, Values as _};
 
 use super::promise::{Keys, Promise, keys_of};
@@ -56,7 +56,7 @@ impl Site {
         let (Some(cluster), Some(promise)) = (&outcome.cluster, &mut self.promise) else {
             return;
         };
-        let losses = outcome.plan.items.iter().filter(|items| items.are_lost);
+        let losses = outcome.plan.items.iter().filter(|items| items.category != Category::Kept);
         promise.listed.extend(listed_keys(losses));
         let corrupt = outcome.plan.items.iter().filter(|list| list.heading.contains("intact copy"));
         promise.lost_values.extend(listed_keys(corrupt));
@@ -64,7 +64,7 @@ impl Site {
         let promise = self.promise.as_ref().expect("it was checked");
         let state = self.read_state(&self.hosts[index].node.disk.survivors(Crash::Clean));
         let accounted = &keys_of(&state) | &promise.listed;
-        let last_writes = outcome.plan.items.iter().filter(|list| list.heading.starts_with("Kept"));
+        let last_writes = outcome.plan.items.iter().filter(|list| list.category == Category::Kept);
         promise.check_order(&state, &listed_keys(last_writes));
         let identity = |disk: &SimDisk| Identity::load(disk).ok().flatten();
         // The directories that were in use until now. The rescue has just moved its own aside.
@@ -91,7 +91,7 @@ impl Site {
             .chain(moved)
             .flat_map(|disk| &self.keys_on(disk, false) | &logged_keys(disk))
             .collect();
-        let mut lines = outcome.plan.items.iter().flat_map(|items| &items.lines);
+        let mut lines = outcome.plan.unknown_losses.iter();
         let gives_up_uploads = lines.any(|line| line.starts_with("the last writes of"));
         if clusters.contains(&promise.backed_up.1) && !gives_up_uploads {
             keys.extend(promise.backed_up.0.iter().cloned());
@@ -107,8 +107,8 @@ impl Site {
         let count = self.hosts.len();
         let promise = self.promise();
         // The plan cannot name the writes in a damaged part, but has said that they are lost.
-        let mut lines = outcome.plan.items.iter().flat_map(|items| &items.lines);
-        if lines.any(|line| line.starts_with("any writes")) {
+        let mut lines = outcome.plan.unknown_losses.iter();
+        if lines.any(|line| line.starts_with("any writes in the damaged part")) {
             promise.listed.extend(&promise.committed - &accounted);
         }
         promise.fenced.extend(fenced);
@@ -212,10 +212,17 @@ impl Site {
     }
 }
 
-/// The keys that these lists of a plan name.
+/// The keys that these lists of a plan name, except those that the new cluster brings back.
 pub(super) fn listed_keys<'a>(lists: impl Iterator<Item = &'a Items>) -> Keys {
-    let keys = lists.flat_map(|items| &items.lines).filter_map(|line| line.strip_prefix("key "));
-    keys.map(|key| key.replace('"', "")).collect()
+    let mut keys = Keys::new();
+    for (subject, change) in lists.flat_map(|items| &items.changes) {
+        if let Subject::Key(key) = subject
+            && *change != ItemChange::Added
+        {
+            keys.insert(key.escape_ascii().to_string());
+        }
+    }
+    keys
 }
 
 /// The keys of the intact puts that a directory knows to be committed.

@@ -4,7 +4,7 @@
 //! restore asks (FOLDER-2), and a rescue offers both sides (RESCUE-2).
 
 use quorate_backup::BackupError;
-use quorate_rescue::{Options, Plan, Refusal};
+use quorate_rescue::{Category, Options, Plan, Refusal};
 
 use super::audit::listed_keys;
 use super::disaster::put;
@@ -155,7 +155,8 @@ impl Site {
         for name in names {
             let options = Options { timeline: Some(name.clone()), ..Options::default() };
             let plan = self.read_plan(&options);
-            if listed_keys(plan.items.iter().filter(|items| items.are_lost)).is_disjoint(keys) {
+            let losses = plan.items.iter().filter(|items| items.category != Category::Kept);
+            if listed_keys(losses).is_disjoint(keys) {
                 return options;
             }
         }

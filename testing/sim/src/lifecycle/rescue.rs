@@ -124,6 +124,7 @@ impl Site {
             cluster_size: has_join.then_some(self.founders(index) as u32),
             free_bytes: u64::MAX,
             empty_bytes: 0,
+            root_password: None,
             random: self.rng.next().max(1),
             now: quorate_store::UnixMs(
                 OPERATOR_CLOCK_START_MS + self.now_ms + self.commands * 1_000,

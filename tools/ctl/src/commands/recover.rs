@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-use quorate_client::cli::prompt::{QUESTION, ask_for_consent};
 use quorate_client::cli::failure::Failure;
+use quorate_client::cli::prompt::{QUESTION, ask_for_consent};
 use quorate_client::cli::time::{MOMENT, moment};
 use quorate_history::{ObjectPattern, Query};
 use quorate_kubernetes::{

@@ -5,10 +5,10 @@ use std::io::{IsTerminal as _, stdin};
 use std::pin::pin;
 use std::time::Duration;
 
-use quorate_client::cli::prompt::{QUESTION, ask, ask_for_consent};
 use quorate_client::Reason;
 use quorate_client::cli::failure::Failure;
 use quorate_client::cli::progress::Progress;
+use quorate_client::cli::prompt::{QUESTION, ask, ask_for_consent};
 use quorate_client::cli::time::{MOMENT, moment};
 use quorate_proto::inspect::{Moment, UndoRequest, UndoResponse};
 use quorate_proto::shell::quote_bytes;

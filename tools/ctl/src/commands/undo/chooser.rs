@@ -6,8 +6,8 @@
 use std::io::{IsTerminal as _, stdin};
 
 use bytes::Bytes;
-use quorate_client::cli::prompt::ask;
 use quorate_client::cli::failure::Failure;
+use quorate_client::cli::prompt::ask;
 use quorate_client::cli::time::moment;
 use quorate_history::add_hidden;
 use quorate_proto::inspect::{HiddenWrites, RevisionSummary, RevisionsRequest, UndoOrigin};
