@@ -58,7 +58,7 @@ pub fn execute(command: &UtilCommand, command_line: fn() -> clap::Command) -> Do
             perform_on_server(data_dir.as_deref(), Task::MoveAside(*new_cluster), &mut settings)
         }
         UtilCommand::ResetRootPassword { data_dir } => {
-            perform_on_server(data_dir.as_deref(), Task::ResetRootPassword, &mut settings)
+            perform(&settings.data_dir(data_dir.as_deref())?, &Task::ResetRootPassword, &settings)
         }
         UtilCommand::Import(command) => {
             let mut command = command.clone();
