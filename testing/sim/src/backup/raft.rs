@@ -72,8 +72,8 @@ pub fn backup_with_new_leader(seed: u64, trace: Trace) -> BackupStats {
     let uploaded_index = world.histories[0].last_index();
     world.act_on_cluster(Cluster::write_some_keys);
     world.act_on_cluster(Cluster::replace_leader_by_newcomer);
-    let leader = world.histories[0].leader;
-    assert!(world.view(leader).backlog.first_index() > uploaded_index, "it has received a state");
+    let newcomer = world.view(world.members.len() - 1);
+    assert!(newcomer.backlog.first_index() > uploaded_index, "it has received a state");
 
     world.await_backup();
     let periods = world.repository().catalog().expect("no faults").periods();

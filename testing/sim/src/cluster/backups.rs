@@ -96,7 +96,7 @@ impl Cluster {
         // The cluster refuses new members until it has been healthy for a while.
         self.rest_for(6_000);
         let leader = self.await_leader();
-        self.add_member(leader, NEWCOMER, Role::Voter);
+        self.add_member(leader, NEWCOMER, Role::Joining);
         self.wait("a state", |cluster| cluster.applied(NEWCOMER) > Some(0));
         for _ in 0..100 {
             let leader = self.await_leader();
