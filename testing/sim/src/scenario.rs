@@ -294,7 +294,7 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::DeletesPartsOfLateCopy => (Backup, 13),
         Bug::ForgetsTimelineWithoutCopy => (Backup, 820010275),
         Bug::TakesRollbackForGap => (Backup, 40),
-        Bug::ReadsWritesOfCopy => (Backup, 13579),
+        Bug::ReadsWritesOfCopy => (Backup, 2123),
         Bug::SkipsUnusableTimeline => (Backup, 153),
         Bug::TrustsListing => (Backup, 38084),
         Bug::TrustsListingOfEndMarkers => (Backup, 0),
