@@ -41,7 +41,7 @@ impl<D: Disk + 'static> Host for Given<D> {
 }
 
 /// The server's side: the directories that the command has made of `--from`.
-pub(crate) fn list(transport: Transport) -> Result<Vec<(String, Files)>, String> {
+pub(crate) fn list(transport: Transport) -> Result<Vec<(String, Files)>, WriteError> {
     let mut directories =
         Client { transport, proof: 0 }.describe(&ChangedServer::default())?.directories;
     // A command has no data directory of its own.

@@ -133,7 +133,7 @@ pub(crate) struct Listener {
 }
 
 impl Listener {
-    /// Replaces the socket that a killed server has left.
+    /// Replaces the socket that a killed server has left. Blocks.
     pub(crate) fn bind(directory: &Path) -> io::Result<Self> {
         let _ = fs::remove_file(directory.join(SOCKET_FILE));
         let socket = at_socket(directory, |socket| UnixListener::bind(socket))?;

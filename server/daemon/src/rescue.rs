@@ -205,7 +205,8 @@ impl LocalServer {
     }
 
     async fn listen(self: &Arc<Self>) -> io::Result<!> {
-        let listener = Listener::bind(self.path())?;
+        let path = self.path().to_owned();
+        let listener = quorate_net::task::spawn_blocking(move || Listener::bind(&path)).await??;
         loop {
             let command = listener.accept().await?;
             let server = self.clone();

@@ -69,8 +69,9 @@ fn find_owner(data_dir: &Path) -> Option<Metadata> {
     let link = parts.filter(|part| part.is_symlink() && part.uid() != 0).last();
     // The server's own file comes first: a volume may be root's, or a server may run as root. To
     // pass for such a server, it is not enough to rename some other file of root.
-    let files = [path.join("identity"), path.join(NESTED).join("identity"), path.join(SOCKET_FILE)];
-    let mut files = files.iter().filter_map(|file| file.symlink_metadata().ok());
+    let names = ["identity", SOCKET_FILE];
+    let files = names.iter().flat_map(|name| [path.join(name), path.join(NESTED).join(name)]);
+    let mut files = files.filter_map(|file| file.symlink_metadata().ok());
     let server_file = files.find(|file| file.uid() != 0 || file.len() == IDENTITY_BYTES);
     link.or(server_file).or_else(|| path.ancestors().find_map(|part| part.metadata().ok()))
 }
