@@ -43,8 +43,9 @@ use crate::config::Config;
 use crate::join::{self, blocking};
 use crate::{convert, layout, root_password};
 
-/// How often the end of a restart is looked for, and how many times.
+/// Interval between checks for the end of a restart.
 const RESTART_INTERVAL: Duration = Duration::from_millis(50);
+/// Checks after which a command stops waiting for that.
 const MAX_RESTART_CHECKS: usize = 1_200;
 
 const ONLY_JOINS: &str = "A server whose files were moved only joins an existing cluster. Without \
@@ -55,6 +56,14 @@ const NOT_SERVING: &str =
 const MAY_CREATE: &str =
     "The server may now create an empty cluster, unless it is restarted first.";
 
+/// The settings of a server that is not running.
+pub struct FoundConfig {
+    /// What the command has found.
+    pub config: Config,
+    /// A line for the plan that says where.
+    pub description: String,
+}
+
 /// Whether a server uses the `--data-dir` at `root`.
 #[must_use]
 pub fn is_running(root: &Path) -> bool {
@@ -63,8 +72,7 @@ pub fn is_running(root: &Path) -> bool {
 }
 
 /// Performs a task on the `--data-dir` at `root`. `given` has the sources in `--from`.
-/// `read_config` is called only if no server runs, and also returns a line that says where the
-/// settings come from.
+/// `read_config` is called only if no server runs.
 ///
 /// # Errors
 /// The text for the operator.
@@ -73,21 +81,24 @@ pub fn execute(
     task: &Task,
     given: Given<ScratchDisk>,
     observer: &'static dyn Observer,
-    read_config: impl FnOnce(&Options) -> Result<(Config, String), WriteError>,
+    read_config: impl FnOnce(&Options) -> Result<FoundConfig, WriteError>,
 ) -> Result<Response, WriteError> {
     let path = layout::files(root).map_err(|error| error.to_string())?;
     let disk = FsDisk::open(&path)?;
     let caller = LocalCaller { given, observer: Some(observer) };
     if let Some(server) = Connection::open(&disk)? {
         let response = delegate(&server, task, &caller)?;
-        for _ in (0..MAX_RESTART_CHECKS).take_while(|_| aside::is_moving(&path)) {
+        for _ in 0..MAX_RESTART_CHECKS {
+            if !aside::is_moving(&path) {
+                break;
+            }
             sleep(RESTART_INTERVAL);
         }
         return Ok(response);
     }
     match task {
         Task::Rescue(options) => rescue_stopped(root, &disk, options, caller, read_config),
-        Task::MoveAside(may_create) => move_stopped(&disk, *may_create),
+        Task::MoveAside { may_create } => move_stopped(&disk, *may_create),
         Task::ResetRootPassword => {
             Err(format!("no server is using {}: start it first", root.display()).into())
         }
@@ -123,7 +134,7 @@ fn rescue_stopped(
     disk: &FsDisk,
     options: &Options,
     caller: LocalCaller,
-    read_config: impl FnOnce(&Options) -> Result<(Config, String), WriteError>,
+    read_config: impl FnOnce(&Options) -> Result<FoundConfig, WriteError>,
 ) -> Result<Response, WriteError> {
     let _lock =
         if options.applies { Some(DirLock::take(disk)?) } else { DirLock::take_to_read(disk)? };
@@ -131,7 +142,7 @@ fn rescue_stopped(
     if options.applies {
         aside::finish_interrupted(disk.path())?;
     }
-    let (mut config, description) = read_config(options)?;
+    let FoundConfig { mut config, description } = read_config(options)?;
     let (_, mut report) = quorate_net::runtime()?.block_on(async {
         join::fill_defaults(&mut config).await?;
         config.member.data_dir = disk.path().to_owned();
@@ -229,7 +240,7 @@ impl LocalServer {
         };
         let sent = command.send(&Message::Finished(response));
         // After the response, because the server may exit without a member.
-        if let Task::MoveAside(may_create) = task {
+        if let Task::MoveAside { may_create } = task {
             *local::lock(&self.last_move) = Some(Event::MovedAside { may_create });
             self.restart();
         }
@@ -250,7 +261,7 @@ impl LocalServer {
                 }
                 Ok(Response::Rescue(report))
             }
-            Task::MoveAside(may_create) => {
+            Task::MoveAside { may_create } => {
                 let next = if *may_create { MAY_CREATE } else { ONLY_JOINS };
                 Ok(Response::Done(format!("{}\n{next}", move_aside(self.path())?)))
             }

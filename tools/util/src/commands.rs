@@ -55,7 +55,8 @@ pub fn execute(command: &UtilCommand, command_line: fn() -> clap::Command) -> Do
             perform_on_server(data_dir.as_deref(), task, &mut settings)
         }
         UtilCommand::MoveAside { data_dir, new_cluster } => {
-            perform_on_server(data_dir.as_deref(), Task::MoveAside(*new_cluster), &mut settings)
+            let task = Task::MoveAside { may_create: *new_cluster };
+            perform_on_server(data_dir.as_deref(), task, &mut settings)
         }
         UtilCommand::ResetRootPassword { data_dir } => {
             perform(&settings.data_dir(data_dir.as_deref())?, &Task::ResetRootPassword, &settings)

@@ -20,10 +20,10 @@ const DUPLICATE_WINDOW: Duration = Duration::from_millis(500);
 
 const CANCELLED: &str = "cancelled: this command has not stopped or changed anything";
 
-static STATE: Mutex<State> =
-    Mutex::new(State { is_watching: false, phase: Phase::Cancellable, first_signal: None });
+static STATE: Mutex<SignalState> =
+    Mutex::new(SignalState { is_watching: false, phase: Phase::Cancellable, first_signal: None });
 
-struct State {
+struct SignalState {
     is_watching: bool,
     phase: Phase,
     first_signal: Option<ReceivedSignal>,
@@ -168,7 +168,7 @@ pub(crate) fn commit_directory() -> Result<(), Cancelled> {
     Ok(())
 }
 
-fn state() -> MutexGuard<'static, State> {
+fn state() -> MutexGuard<'static, SignalState> {
     STATE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

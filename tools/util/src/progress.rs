@@ -14,9 +14,9 @@ use quorate_proto::size::size;
 const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
 
 /// There is one standard error, and any thread may print to it.
-static DISPLAY: Mutex<Option<Display>> = Mutex::new(None);
+static STATUS_LINE: Mutex<Option<StatusLine>> = Mutex::new(None);
 
-struct Display {
+struct StatusLine {
     line: Line,
     step: String,
     began: Instant,
@@ -24,7 +24,7 @@ struct Display {
     detail: Option<Progress>,
 }
 
-impl Display {
+impl StatusLine {
     fn new(step: String) -> Self {
         Self { line: Line::new(""), step, began: Instant::now(), detail: None }
     }
@@ -52,7 +52,9 @@ impl Display {
                 line.transfer(action, *bytes, *total_bytes);
             }
             Some(Progress::Read { source, bytes }) => {
-                line.report(|| format!("{step} ({elapsed}): {} read, at {source}", size(*bytes)));
+                line.report(|| {
+                    format!("{step} ({elapsed}): reading {source}, {} so far", size(*bytes))
+                });
             }
             Some(Progress::Transfer { .. } | Progress::Step(_)) | None => {
                 line.report(|| format!("{step} ({elapsed})"));
@@ -61,27 +63,27 @@ impl Display {
     }
 }
 
-fn display() -> MutexGuard<'static, Option<Display>> {
-    DISPLAY.lock().unwrap_or_else(PoisonError::into_inner)
+fn status_line() -> MutexGuard<'static, Option<StatusLine>> {
+    STATUS_LINE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Shows `step`, and whatever `work` passes to [`report`], until `work` returns.
 pub(crate) fn during<T>(step: &str, work: impl FnOnce() -> T) -> T {
-    *display() = Some(Display::new(step.to_owned()));
-    let result = with_ticks(|| display().iter_mut().for_each(Display::draw), work);
+    *status_line() = Some(StatusLine::new(step.to_owned()));
+    let result = with_ticks(|| status_line().iter_mut().for_each(StatusLine::draw), work);
     end();
     result
 }
 
 /// Erases the line for good.
 pub(crate) fn end() {
-    *display() = None;
+    *status_line() = None;
 }
 
 /// Does nothing outside of [`during`].
 pub(crate) fn report(progress: Progress) {
-    if let Some(display) = &mut *display() {
-        display.update(progress);
+    if let Some(status_line) = &mut *status_line() {
+        status_line.update(progress);
     }
 }
 
@@ -94,8 +96,8 @@ pub(crate) fn report_snapshot(database: &Database) {
 
 /// Erases the line while `print` writes to standard error.
 pub(crate) fn suspend(print: impl FnOnce()) {
-    let mut display = display();
-    display.iter_mut().for_each(|display| display.line.clear());
+    let mut status_line = status_line();
+    status_line.iter_mut().for_each(|status_line| status_line.line.clear());
     print();
 }
 

@@ -16,10 +16,9 @@ use std::time::SystemTime;
 use std::{fs, io};
 
 use quorate_backup::KeyFile;
-use quorate_daemon::config::{
-    self, Config, EnvironmentFile, ParsedFlags, Record, Variables, host_name,
-};
+use quorate_daemon::config::{self, EnvironmentFile, ParsedFlags, Record, Variables, host_name};
 use quorate_daemon::layout;
+use quorate_daemon::rescue::FoundConfig;
 use quorate_node::data_dir::SETTINGS_FILE;
 use quorate_rescue::{Options, WriteError};
 
@@ -226,14 +225,16 @@ impl ServerSettings {
         &self,
         owner: &Owner,
         options: &Options,
-    ) -> std::result::Result<(Config, String), WriteError> {
+    ) -> std::result::Result<FoundConfig, WriteError> {
         self.check(options).map_err(|error| error.to_string())?;
         let variables = self.variables.iter().map(|(name, value)| (name.into(), value.into()));
         let parsed = config::parse(Vec::new(), variables, |path| {
             owner.as_root(|| self.read_config_file(path))
         });
         match parsed {
-            Ok(ParsedFlags::Run((config, _))) => Ok((config, self.describe())),
+            Ok(ParsedFlags::Run((config, _))) => {
+                Ok(FoundConfig { config, description: self.describe() })
+            }
             Ok(ParsedFlags::Query(_)) => unreachable!("there are no flags"),
             Err(error) => {
                 Err(format!("{} {}", error.to_string().trim_end(), self.describe()).into())

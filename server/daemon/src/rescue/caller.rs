@@ -99,7 +99,8 @@ impl Caller for Connection {
     fn commit(&self) -> io::Result<()> {
         self.send(&Message::Commit)?;
         // A cancelled command exits instead of replying.
-        self.receive::<bool>().map(drop)
+        let is_confirmed: bool = self.receive()?;
+        if is_confirmed { Ok(()) } else { Err(io::ErrorKind::InvalidData.into()) }
     }
 }
 
@@ -165,10 +166,11 @@ impl Reporter {
     pub(super) fn observe_backup(self: &Rc<Self>, repository: Repository) -> Repository {
         let reporter = self.clone();
         repository.observed(move |download: Download| {
-            // The end of a download must not be skipped.
-            let is_running = download.bytes < download.total_bytes;
-            let source = if is_running { download.action() } else { "backup" };
-            let reported = reporter.report(source, download.into());
+            if download.bytes >= download.total_bytes && download.total_bytes > 0 {
+                // The end of a download removes its bar, so the rate limit must not skip it.
+                reporter.last_source.take();
+            }
+            let reported = reporter.report(download.action(), download.into());
             reported.map_err(|error| BackupError::Store(error.to_string()))
         })
     }

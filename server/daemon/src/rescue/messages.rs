@@ -13,8 +13,11 @@ use quorate_store::wire;
 pub enum Task {
     /// Plan a rescue, and perhaps carry it out.
     Rescue(Options),
-    /// Move the member's files aside. With `true`, a running server may then create a cluster.
-    MoveAside(bool),
+    /// Move the member's files aside.
+    MoveAside {
+        /// A running server may then create a cluster.
+        may_create: bool,
+    },
     /// Set root's password from `--root-password-file`. It needs a running member.
     ResetRootPassword,
 }
@@ -65,20 +68,24 @@ impl From<Download> for Progress {
     }
 }
 
+/// What a server sends to the command whose task it performs.
 pub(super) enum Message {
+    /// The last message of a task that has not failed.
     Finished(Response),
+    /// The last message otherwise, with the text for the operator.
     Failed(String),
     /// A [`quorate_rescue::Request`] to the sources in `--from`. The command replies.
     Read(Bytes),
+    /// It needs no reply.
     Progress(Progress),
-    /// The server is about to change something, and waits until the command replies.
+    /// The server is about to change something, and waits until the command replies with `true`.
     Commit,
 }
 
 wire! {
     enum Task {
         1 => Rescue(options),
-        2 => MoveAside(may_create),
+        2 => MoveAside { may_create },
         3 => ResetRootPassword,
     } else "task of a command"
 }
