@@ -101,7 +101,8 @@ pub(crate) fn watch() -> io::Result<()> {
         if quorate_os::ignores_signal(number) {
             continue;
         }
-        let mut signals = runtime.block_on(async { signal(kind) })?;
+        let _context = runtime.enter();
+        let mut signals = signal(kind)?;
         runtime.spawn(async move {
             while signals.recv().await.is_some() {
                 handle(number);
