@@ -77,9 +77,16 @@ impl Planner<'_> {
         if let Some(ours) = &current.ancestry().timeline
             && let Some(theirs) = &restored.ancestry().timeline
         {
-            return ours.relation(theirs) != Relation::Unrelated;
+            if ours.relation(theirs) == Relation::Unrelated {
+                return false;
+            }
+            // A staging that began as a copy of production is related to it for good, but has a
+            // backup location of its own.
+            if self.survey.restored_point.is_some() {
+                return true;
+            }
         }
-        // A snapshot names no timeline. But a hash has a random salt, so it arises only once.
+        // A hash has a random salt, so it arises only once.
         let hash = root_hash(current.store().auth());
         hash.is_some() && hash == root_hash(restored.store().auth())
     }

@@ -7,7 +7,7 @@ use quorate_backup::RecoveryTarget;
 use quorate_store::{KeyEnd, KeyRange};
 
 use super::states::{SOURCE, Writes};
-use super::{MemorySite, assert_golden};
+use super::{MemorySite, SAMPLE_TIMELINE, assert_golden, restore_to};
 use crate::plan::NewState;
 use crate::{
     AuthChoice, Category, ItemChange, Options, Password, Rebuilt, Refusal, Subject, rescue,
@@ -173,14 +173,15 @@ fn a_refresh_of_staging_begins_with_its_losses_by_prefix() {
 /// the operator's choice (USERS-1).
 #[test]
 fn the_users_need_a_choice_only_if_another_clusters_would_take_access_away() {
-    const OWN_BACKUP: Option<u64> = Some(1);
+    const RELATED_BACKUP: Option<u64> = Some(1);
     const OTHER_BACKUP: Option<u64> = Some(2);
     const SNAPSHOT: Option<u64> = None;
     let open = Writes::default().key("/app/color", "red", 0);
     let earlier = open.clone().user("former", "staging", 1).root("staging", 1);
     let fresh = Writes::default().root("staging", 3);
     for (case, current, source, origin, needs_choice) in [
-        ("own backup", &staging(), &production(), OWN_BACKUP, false),
+        ("own backup in --from", &staging(), &earlier, RELATED_BACKUP, false),
+        ("backup of the cluster's original", &staging(), &production(), RELATED_BACKUP, true),
         ("own snapshot", &staging(), &earlier, SNAPSHOT, false),
         ("other backup", &staging(), &production(), OTHER_BACKUP, true),
         ("other snapshot", &staging(), &production(), SNAPSHOT, true),
@@ -202,6 +203,16 @@ fn the_users_need_a_choice_only_if_another_clusters_would_take_access_away() {
         let refusal = rescue(&mut site, &settings, &options).unwrap().plan.refusal;
         assert_eq!(refusal, needs_choice.then_some(Refusal::OtherUsers), "{case}");
     }
+}
+
+/// A point-in-time restore must also be able to undo a change of root's password.
+#[test]
+fn a_point_in_the_servers_own_backup_needs_no_choice_of_users() {
+    let options = Options { ignores_backup: true, omits_leased_keys: true, ..restore_to(20) };
+    let mut site = MemorySite::with_timeline(&staging(), SAMPLE_TIMELINE.parse().unwrap());
+    assert_eq!(site.run(&options, 0xa).0.plan.refusal, None);
+    let mut unrelated = MemorySite::with_writes(&staging());
+    assert_eq!(unrelated.run(&options, 0xa).0.plan.refusal, Some(Refusal::OtherUsers));
 }
 
 #[test]

@@ -79,12 +79,17 @@ impl Writes {
 impl MemorySite {
     /// The server `a` has these writes in timeline 1, and its cluster's other voter is lost.
     pub(super) fn with_writes(writes: &Writes) -> Self {
+        Self::with_timeline(writes, TimelineId::derive([1]))
+    }
+
+    /// As [`Self::with_writes`], in another timeline.
+    pub(super) fn with_timeline(writes: &Writes, id: TimelineId) -> Self {
         let mut members = Vec::new();
         for (id, name) in (1..).zip(["a", "b"]) {
             let peer_urls = vec![url(name)];
             members.push(MemberInfo { id, name: name.into(), peer_urls, ..MemberInfo::default() });
         }
-        let first = FirstState { members, timeline: Some(timeline(1)), ..FirstState::default() };
+        let first = FirstState { members, timeline: Some(timeline(id)), ..FirstState::default() };
         let mut site = Self::new("a");
         site.servers.get_mut(&url("a")).unwrap().disk = writes.directory(1, first);
         site
@@ -92,7 +97,8 @@ impl MemorySite {
 
     /// Makes these writes the [`SOURCE`]. Without a timeline, it is a snapshot.
     pub(super) fn give(&mut self, writes: &Writes, timeline_number: Option<u64>) {
-        let first = FirstState { timeline: timeline_number.map(timeline), ..FirstState::default() };
+        let id = timeline_number.map(|number| TimelineId::derive([number]));
+        let first = FirstState { timeline: id.map(timeline), ..FirstState::default() };
         self.given = vec![(SOURCE.to_owned(), writes.directory(2, first))];
     }
 
@@ -103,6 +109,6 @@ impl MemorySite {
     }
 }
 
-fn timeline(number: u64) -> Timeline {
-    Timeline { inherited_writes: 1, ..Timeline::new(TimelineId::derive([number])) }
+fn timeline(id: TimelineId) -> Timeline {
+    Timeline { inherited_writes: 1, ..Timeline::new(id) }
 }
