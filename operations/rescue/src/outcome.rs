@@ -94,7 +94,9 @@ impl Outcome {
             (Some(_), _) => RescueStatus::Done,
             (None, Some(_)) => RescueStatus::Refused,
             (None, None) => {
-                let next = self.next_options(options);
+                let state = self.plan.new_state.as_ref();
+                let confirmed_revision = state.map_or(0, |state| state.source_revision);
+                let next = Options { confirmed_revision, ..self.next_options(options) };
                 apply_flags = Some(flags(&next).iter().map(Flag::argument).collect::<Vec<_>>());
                 RescueStatus::Planned {
                     command: command(settings, &next),

@@ -100,6 +100,17 @@ pub enum Refusal {
          been carried out already. Run it without --apply to see what it would lose now"
     )]
     OutdatedPlan(String),
+    /// A source that the confirmed plan has read is gone.
+    #[error(
+        "the plan had the data up to revision {planned}, but the sources now end at revision \
+         {found}. Start the server that has stopped responding, and repeat the command"
+    )]
+    OlderData {
+        /// The last revision in the confirmed plan.
+        planned: u64,
+        /// The last one that the sources have now.
+        found: u64,
+    },
     /// The chosen data has no members, and this listed server has data that is not related to it.
     #[error(
         "{0} is in this server's settings, and has data that this rescue would not replace, so two \
@@ -158,7 +169,7 @@ impl Refusal {
             Self::Elsewhere(..) | Self::Alive { .. } | Self::Unreplaced(_) => "split_brain",
             Self::Begun(_) => "already_begun",
             Self::Unnamed(_) => "missing_members",
-            Self::HasLeader(_) | Self::OutdatedPlan(_) => "unconfirmed",
+            Self::HasLeader(_) | Self::OutdatedPlan(_) | Self::OlderData { .. } => "unconfirmed",
             Self::OtherDirectory(_) => "other_directory",
             Self::ReusedRevisions(_) | Self::ClockIsBehind(_) => "revision",
             Self::StaleLocks(_) => "leased_keys",

@@ -140,6 +140,8 @@ pub struct Options {
     /// The ids of the only timelines that the command may replace (RESCUE-10). Empty if no plan has
     /// printed the command.
     pub confirmed_timelines: Vec<String>,
+    /// The last revision of the data in the plan that the operator has confirmed; 0 if unknown.
+    pub confirmed_revision: u64,
     /// The names of the members that are lost.
     pub lost: Vec<String>,
     /// The names of the servers that may stop although they have a leader.
@@ -202,7 +204,7 @@ wire! {
         mode, applies, lost, stop, timeline, from, ignores_backup, omits_leased_keys,
         keeps_leased_keys, is_latest_point,
         accepts_split_brain, bump_revision, is_verbose, key_file, from_revision, closed, restore,
-        auth, confirmed_timelines, backup_to
+        auth, confirmed_timelines, confirmed_revision, backup_to
     }
 }
 

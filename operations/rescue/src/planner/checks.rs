@@ -190,6 +190,11 @@ impl Planner<'_> {
         if is_from_plan && let Some(id) = unconfirmed {
             return Err(Refusal::OutdatedPlan(id.clone()));
         }
+        // A replica may have had the newest data, and is not among the missing members.
+        let planned = self.options.confirmed_revision;
+        if self.revision() < planned {
+            return Err(Refusal::OlderData { planned, found: self.revision() });
+        }
         // The older commands count all missing members as lost.
         if *mode == Mode::Rescue && !self.options.names_as_lost(&plan.missing) {
             return Err(Refusal::Unnamed(plan.missing.join(",")));

@@ -10,7 +10,8 @@ use super::states::{SOURCE, Writes};
 use super::{MemorySite, SAMPLE_TIMELINE, assert_golden, restore_to};
 use crate::plan::NewState;
 use crate::{
-    AuthChoice, Category, ItemChange, Options, Password, Rebuilt, Refusal, Subject, rescue,
+    AuthChoice, Category, ItemChange, Options, Password, Rebuilt, Refusal, RescueStatus, Subject,
+    rescue,
 };
 
 fn staging() -> Writes {
@@ -49,6 +50,7 @@ fn combinations() -> Vec<Options> {
         mode: _,
         applies: _,
         confirmed_timelines: _,
+        confirmed_revision: _,
         lost: _,
         stop: _,
         timeline: _,
@@ -213,6 +215,19 @@ fn a_point_in_the_servers_own_backup_needs_no_choice_of_users() {
     assert_eq!(site.run(&options, 0xa).0.plan.refusal, None);
     let mut unrelated = MemorySite::with_writes(&staging());
     assert_eq!(unrelated.run(&options, 0xa).0.plan.refusal, Some(Refusal::OtherUsers));
+}
+
+/// The source with the newest data may vanish while the operator reads the plan.
+#[test]
+fn a_confirmation_refuses_older_data_than_its_plan_has_shown() {
+    let earlier = Writes::default().key("/app/color", "red", 0);
+    let mut site = MemorySite::with_writes(&earlier.clone().key("/app/size", "small", 0));
+    let options = Options { ignores_backup: true, ..Options::default() };
+    let report = site.run(&options, 0xa).0.report(&site.settings(0xa), &options);
+    let RescueStatus::Planned { confirmation, .. } = report.status else { panic!("{report:?}") };
+    let (outcome, _) = MemorySite::with_writes(&earlier).run(&confirmation, 0xa);
+    assert_eq!(outcome.plan.refusal, Some(Refusal::OlderData { planned: 3, found: 2 }));
+    assert!(outcome.fenced.is_empty());
 }
 
 #[test]
