@@ -5,10 +5,13 @@ use std::path::PathBuf;
 use quorate_backup::{BackupError, KeyFile, RecoveryTarget};
 use quorate_backup_io::Location;
 use quorate_daemon::config::parse_recovery_target;
+use quorate_daemon::rescue::normalize_location;
 use quorate_proto::shell::{quote, quote_path};
+use quorate_secret::Secret;
 
 use crate::arguments::RestoreBackup;
 use crate::output::{Done, note};
+use crate::progress;
 
 /// The flags that a printed command replaces.
 const SOURCE_FLAGS: [&str; 2] = ["--from", "--backup-key-file"];
@@ -20,11 +23,19 @@ pub(crate) fn advise(
     server_key: Option<&str>,
     restore: impl FnOnce() -> Done,
 ) -> Done {
-    // Only root may read the earlier keys, and the restore continues as the server's user.
     let earlier = server_key.map_or_default(|path| Location::earlier(path.as_ref()));
-    let advice = advice(command, &earlier);
+    // Only root may read the earlier keys, and the restore continues as the server's user.
+    for key_file in earlier.iter().filter_map(|location| location.key_file.as_ref()) {
+        // A key that cannot be read fails again where it is needed.
+        let _ = key_file.secret(&Secret::read);
+    }
+    let mut advice = advice_on_flags(command, &earlier);
     let done = restore();
     let is_ok = matches!(done, Ok(true));
+    if !is_ok && !command.list && other_source(command).is_none() {
+        // Not before a failure: an earlier location may be gone, or may not respond.
+        advice = progress::during("searching earlier backups", || search(command, &earlier));
+    }
     if advice.is_empty() || is_ok && !command.list {
         return done;
     }
@@ -35,10 +46,15 @@ pub(crate) fn advise(
     Ok(is_ok)
 }
 
-fn advice(command: &RestoreBackup, earlier: &[Location]) -> Vec<String> {
-    let member = &command.member;
-    if let Some(from) = command.from.as_deref().filter(|from| Some(*from) != member.backup_to()) {
-        let source = member.location(from);
+/// The `--from`, unless it is the server's own location.
+fn other_source(command: &RestoreBackup) -> Option<&str> {
+    command.from.as_deref().filter(|from| Some(*from) != command.member.backup_to())
+}
+
+/// The advice that needs no request to any location.
+fn advice_on_flags(command: &RestoreBackup, earlier: &[Location]) -> Vec<String> {
+    if let Some(from) = other_source(command) {
+        let source = command.member.location(from);
         let same = earlier.iter().find(|other| other.normalized_url() == source.normalized_url());
         return match same {
             Some(location) if key_path(location) != key_path(&source) => {
@@ -52,18 +68,31 @@ fn advice(command: &RestoreBackup, earlier: &[Location]) -> Vec<String> {
         let lines = commands.map(|list| format!("for the time of an earlier key, run `{list}`"));
         return lines.collect();
     }
+    Vec::new()
+}
+
+/// Names the earlier location that has the point in `--at`, or else those that cannot be read.
+fn search(command: &RestoreBackup, earlier: &[Location]) -> Vec<String> {
     let Ok(at @ (RecoveryTarget::Revision(_) | RecoveryTarget::Time(_))) =
         parse_recovery_target(&command.at, false)
     else {
         return Vec::new();
     };
+    let mut errors = Vec::new();
     for location in earlier {
-        if covers(location, command, at).unwrap_or(false) {
-            let repeat = repeat_with(location);
-            return vec![format!("{at} is in the backup with an earlier key: run `{repeat}`")];
+        match covers(location, command, at) {
+            Ok(true) => {
+                let repeat = repeat_with(location);
+                return vec![format!("{at} is in the backup with an earlier key: run `{repeat}`")];
+            }
+            Ok(false) => {}
+            Err(error) => {
+                let url = normalize_location(&location.url);
+                errors.push(format!("cannot search the earlier backup {url}: {error}"));
+            }
         }
     }
-    Vec::new()
+    errors
 }
 
 /// The key file may be a pipe, which only the restore may read.
