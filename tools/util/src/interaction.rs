@@ -26,7 +26,9 @@ pub(crate) struct Interaction {
     /// Missing members still need --lost, and every other choice needs its own flag.
     #[arg(long)]
     yes: bool,
-    /// The output format. JSON never asks: without --yes, it only prints the plan.
+    /// The output format. JSON never asks.
+    ///
+    /// A restore into a new directory has no plan, so it acts at once in either format.
     #[arg(short, long, value_enum, default_value_t, ignore_case = true)]
     write_out: Format,
     /// List every change in the plan, and the last log entry and Raft term of each source.

@@ -115,6 +115,11 @@ fn check_flags(command: &RestoreBackup, file: Option<&Path>) -> Result<(), Strin
     if file.is_none() && command.skip_hash_check {
         return Err("--skip-hash-check requires a snapshot file in --from".to_owned());
     }
+    if command.keep_auth && is_trial(command) {
+        return Err(
+            "a trial replaces no cluster whose users it could keep: omit --keep-auth".into()
+        );
+    }
     if command.member.data_dir.is_none() && command.has_plan_flag() {
         return Err("the plan of a restore needs the server's --data-dir".to_owned());
     }
