@@ -57,6 +57,18 @@ pub enum Subject {
     Command(String),
 }
 
+/// The variant of a [`Subject`].
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+enum SubjectKind {
+    Key,
+    Directory,
+    User,
+    Role,
+    Authentication,
+    Lease,
+    Command,
+}
+
 /// How a subject differs in the new cluster.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum ItemChange {
@@ -78,8 +90,7 @@ struct Counts(BTreeMap<ItemChange, usize>);
 
 /// One line of a list's totals.
 struct Total<'a> {
-    /// As [`Subject::kind`].
-    kind: &'static str,
+    kind: SubjectKind,
     /// Empty for other subjects than keys, and for the keys that no other total has.
     prefix: &'a [u8],
     counts: Counts,
@@ -113,11 +124,12 @@ impl Items {
         let totals = self.totals();
         let has_prefixes = totals.iter().any(|total| !total.prefix.is_empty());
         for Total { kind, prefix, counts } in totals {
-            let label = match (kind, prefix) {
-                ("key", []) if has_prefixes => "other keys".to_owned(),
-                ("directory", _) => "directories".to_owned(),
-                (_, []) => format!("{kind}s"),
-                _ => format!("keys under \"{}\"", prefix.escape_ascii()),
+            let label = if !prefix.is_empty() {
+                format!("keys under \"{}\"", prefix.escape_ascii())
+            } else if kind == SubjectKind::Key && has_prefixes {
+                "other keys".to_owned()
+            } else {
+                kind.plural()
             };
             lines.push(format!("  {label}: {}", counts.describe(self.category)));
         }
@@ -140,14 +152,15 @@ impl Items {
     /// The fields are documented in docs/rescue.md.
     pub(crate) fn json(&self, is_verbose: bool) -> Value {
         let totals = self.totals().into_iter().map(|Total { kind, prefix, counts }| {
-            let mut total = json!({"type": kind, "prefix": prefix.escape_ascii().to_string()});
+            let prefix = prefix.escape_ascii().to_string();
+            let mut total = json!({"type": kind.noun(), "prefix": prefix});
             for change in ItemChange::ALL {
                 total[change.code()] = counts.0.get(&change).copied().unwrap_or(0).into();
             }
             total
         });
         let examples = self.examples(is_verbose).into_iter().map(|(subject, change)| {
-            json!({"type": subject.kind(), "name": subject.name(), "change": change.code()})
+            json!({"type": subject.kind().noun(), "name": subject.name(), "change": change.code()})
         });
         json!({
             "category": self.category.code(),
@@ -180,24 +193,22 @@ impl Items {
     /// The keys by prefix, and then each other kind of subject.
     fn totals(&self) -> Vec<Total<'_>> {
         let mut keys = Vec::new();
-        let mut others: Vec<Total<'_>> = Vec::new();
+        let mut others = BTreeMap::<SubjectKind, Counts>::new();
         for (subject, change) in self.subjects() {
             if let Subject::Key(key) = subject {
                 keys.push((&key[..], change));
-                continue;
+            } else {
+                others.entry(subject.kind()).or_default().add(change);
             }
-            let kind = subject.kind();
-            if others.last().is_none_or(|total| total.kind != kind) {
-                others.push(Total { kind, prefix: b"", counts: Counts::default() });
-            }
-            others.last_mut().expect("it was added above").counts.add(change);
         }
-        totals_by_prefix(&keys).into_iter().chain(others).collect()
+        let mut totals = totals_by_prefix(&keys);
+        totals.extend(others.into_iter().map(|(kind, counts)| Total { kind, prefix: b"", counts }));
+        totals
     }
 
     /// The first subjects of each kind, or all of them.
     fn examples(&self, is_verbose: bool) -> Vec<(&Subject, ItemChange)> {
-        let mut counts = BTreeMap::<&str, usize>::new();
+        let mut counts = BTreeMap::<SubjectKind, usize>::new();
         let mut examples = Vec::new();
         for (subject, change) in self.subjects() {
             let count = counts.entry(subject.kind()).or_default();
@@ -236,8 +247,10 @@ fn totals_at_depth<'a>(keys: &[(&'a [u8], ItemChange)], depth: usize) -> Vec<Tot
         groups.entry(prefix(key, depth)).or_default().add(*change);
     }
     let mut rest = groups.remove(&b""[..]).unwrap_or_default();
-    let mut totals: Vec<_> =
-        groups.into_iter().map(|(prefix, counts)| Total { kind: "key", prefix, counts }).collect();
+    let mut totals: Vec<_> = groups
+        .into_iter()
+        .map(|(prefix, counts)| Total { kind: SubjectKind::Key, prefix, counts })
+        .collect();
     totals.sort_by_key(|total| Reverse(total.counts.sum()));
     for total in totals.drain(totals.len().min(MAX_PREFIXES)..) {
         for (change, count) in total.counts.0 {
@@ -245,7 +258,7 @@ fn totals_at_depth<'a>(keys: &[(&'a [u8], ItemChange)], depth: usize) -> Vec<Tot
         }
     }
     if rest.sum() > 0 {
-        totals.push(Total { kind: "key", prefix: b"", counts: rest });
+        totals.push(Total { kind: SubjectKind::Key, prefix: b"", counts: rest });
     }
     totals
 }
@@ -315,16 +328,34 @@ impl ItemChange {
     }
 }
 
-impl Subject {
-    fn kind(&self) -> &'static str {
+impl SubjectKind {
+    fn noun(self) -> &'static str {
         match self {
-            Self::Key(_) => "key",
-            Self::Directory(_) => "directory",
-            Self::User(_) => "user",
-            Self::Role(_) => "role",
+            Self::Key => "key",
+            Self::Directory => "directory",
+            Self::User => "user",
+            Self::Role => "role",
             Self::Authentication => "authentication",
-            Self::Lease(_) => "lease",
-            Self::Command(_) => "command",
+            Self::Lease => "lease",
+            Self::Command => "command",
+        }
+    }
+
+    fn plural(self) -> String {
+        if self == Self::Directory { "directories".to_owned() } else { format!("{}s", self.noun()) }
+    }
+}
+
+impl Subject {
+    fn kind(&self) -> SubjectKind {
+        match self {
+            Self::Key(_) => SubjectKind::Key,
+            Self::Directory(_) => SubjectKind::Directory,
+            Self::User(_) => SubjectKind::User,
+            Self::Role(_) => SubjectKind::Role,
+            Self::Authentication => SubjectKind::Authentication,
+            Self::Lease(_) => SubjectKind::Lease,
+            Self::Command(_) => SubjectKind::Command,
         }
     }
 
@@ -340,7 +371,7 @@ impl Subject {
 
 impl fmt::Display for Subject {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let kind = self.kind();
+        let kind = self.kind().noun();
         match self {
             Self::Key(_) | Self::Directory(_) => write!(out, "{kind} \"{}\"", self.name()),
             Self::User(name) | Self::Role(name) => write!(out, "{kind} {name:?}"),

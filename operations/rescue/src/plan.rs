@@ -20,6 +20,8 @@ pub struct Plan {
     pub unknown_losses: BTreeSet<String>,
     /// What the new cluster lacks, and what it keeps although that may surprise.
     pub items: Vec<Items>,
+    /// The chosen data lacks writes that no other timeline shows.
+    pub(crate) has_lost_writes: bool,
     /// The names of the members that the operator must confirm as lost.
     pub missing: Vec<String>,
     /// The names of the servers that will stop although they have a leader. The operator must
@@ -143,7 +145,7 @@ impl Plan {
     }
 
     fn sorted_items(&self) -> Vec<&Items> {
-        let mut items: Vec<_> = self.items.iter().filter(|one| !one.is_empty()).collect();
+        let mut items: Vec<_> = self.items.iter().filter(|items| !items.is_empty()).collect();
         items.sort_by_key(|items| items.category);
         items
     }

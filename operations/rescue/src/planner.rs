@@ -100,8 +100,9 @@ impl<'a> Planner<'a> {
     fn plan(&self) -> Result<Plan, WriteError> {
         let urls = relatives::neighbour_urls(self.survey, self.settings);
         let distant = self.relatives.distant_server(&urls);
-        let elsewhere =
-            distant.map(|one| Refusal::Elsewhere(one.server.name.clone(), self.describe_retry()));
+        let elsewhere = distant.map(|survivor| {
+            Refusal::Elsewhere(survivor.server.name.clone(), self.describe_retry())
+        });
         let refusal = self.works().or(elsewhere);
         // The cluster may also run where this server cannot read it.
         let is_copy = is_of_other_addresses(self.rebuilt, &urls);
@@ -119,38 +120,44 @@ impl<'a> Planner<'a> {
 
     /// `is_copy`: the chosen data is that of a cluster at other addresses.
     fn plan_cluster(&self, mut plan: Plan, is_copy: bool) -> Result<Plan, WriteError> {
-        // The losses are listed even if one of these two needs the operator's choice.
-        let first_revision = self.first_revision();
-        let kept_auth = self.kept_auth();
-        plan.revision = first_revision.clone().unwrap_or(self.revision());
+        // The losses are listed even if the revision or the users need the operator's choice.
+        plan.revision = self.first_revision().unwrap_or(self.revision());
         let backup = self.backup_change(plan.leaves_cluster_running);
-        plan.first_state =
-            self.first_state(plan.revision, kept_auth.clone().unwrap_or_default(), &backup);
+        plan.first_state = self.first_state(plan.revision, &backup);
         let store = plan.first_state.preview(&self.rebuilt.state_machine)?;
-        let has_lost_writes = self.list_losses(&mut plan, &store)?;
-        if let Err(refusal) = self.check_uploads().and(first_revision) {
+        self.list_losses(&mut plan, &store)?;
+        if let Err(refusal) = self.check_data() {
             return Ok(plan.refuse(refusal));
         }
         plan.new_state = Some(NewState::new(self.rebuilt.state_machine.store(), &store));
         let servers = self.servers(plan.leaves_cluster_running);
         self.add_effects(&mut plan, &servers, &backup);
         plan.lines = self.describe(&plan, &servers, &backup, is_copy);
-        plan.refusal = self
-            .check_site(&mut plan, &servers)
-            .and(kept_auth)
-            .and_then(|_| Ok(self.check_locks(has_lost_writes)?))
-            .and_then(|()| self.check_confirmations(&plan))
-            .err();
+        plan.refusal = self.check(&mut plan, &servers).err();
         Ok(plan)
     }
 
-    /// Compares the sources with `store`, the new cluster's. Returns whether the chosen data lacks
-    /// writes that no other timeline shows.
-    fn list_losses(&self, plan: &mut Plan, store: &Store) -> Result<bool, WriteError> {
+    /// The refusals after which a plan cannot describe the new cluster.
+    fn check_data(&self) -> Result<(), Refusal> {
+        self.check_uploads()?;
+        self.first_revision()?;
+        Ok(())
+    }
+
+    /// The refusals that follow a complete plan.
+    fn check(&self, plan: &mut Plan, servers: &Servers) -> Result<(), Refusal> {
+        self.check_site(plan, servers)?;
+        self.check_auth()?;
+        self.check_locks(plan)?;
+        self.check_confirmations(plan)
+    }
+
+    /// Compares the sources with `store`, the new cluster's.
+    fn list_losses(&self, plan: &mut Plan, store: &Store) -> Result<(), WriteError> {
         let mut losses = self.losses(store);
         losses.add_damage()?;
         self.lost_uploads().into_iter().for_each(|folder| losses.add_lost_uploads(folder));
-        let has_lost_writes = !losses.is_empty();
+        plan.has_lost_writes = !losses.is_empty();
         losses.add_others(self.timelines, &self.relatives)?;
         losses.add_left_out(plan.first_state.options.without_auth);
         let states: Vec<_> = self.related_states().map(|(_, rebuilt)| rebuilt).collect();
@@ -161,7 +168,7 @@ impl<'a> Planner<'a> {
         plan.items = losses.items;
         plan.unknown_losses = losses.unknown;
         plan.unknown_losses.extend(self.unseen_writes());
-        Ok(has_lost_writes)
+        Ok(())
     }
 
     fn losses<'b>(&'b self, store: &'b Store) -> Losses<'b> {
@@ -175,7 +182,8 @@ impl<'a> Planner<'a> {
         for (discarded, _) in self.discarded_states() {
             let also_unread: Vec<_> =
                 self.survey.unread_timelines(self.timelines, discarded).collect();
-            unread.retain(|one| also_unread.iter().any(|other| std::ptr::eq(*one, *other)));
+            unread
+                .retain(|timeline| also_unread.iter().any(|other| std::ptr::eq(*timeline, *other)));
         }
         unread
     }
@@ -255,7 +263,8 @@ impl<'a> Planner<'a> {
 
     /// The related timelines that have a state, including the chosen one.
     fn related_states(&self) -> impl Iterator<Item = (&'a FoundTimeline, &'a Rebuilt)> {
-        let related = self.timelines.iter().filter(|one| self.relatives.has_timeline(one));
+        let related =
+            self.timelines.iter().filter(|timeline| self.relatives.has_timeline(timeline));
         related.filter_map(|timeline| Some((timeline, timeline.rebuilt.as_ref()?)))
     }
 

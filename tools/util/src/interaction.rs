@@ -45,6 +45,28 @@ enum Format {
     Json,
 }
 
+/// The field `status` of the JSON output.
+#[derive(Clone, Copy)]
+pub(crate) enum JsonStatus {
+    Planned,
+    Refused,
+    Done,
+    NotServing,
+    Failed,
+}
+
+impl JsonStatus {
+    pub(crate) fn code(self) -> &'static str {
+        match self {
+            Self::Planned => "planned",
+            Self::Refused => "refused",
+            Self::Done => "done",
+            Self::NotServing => "not_serving",
+            Self::Failed => "failed",
+        }
+    }
+}
+
 impl Interaction {
     pub(crate) fn is_json(&self) -> bool {
         self.write_out == Format::Json
@@ -96,7 +118,7 @@ impl Interaction {
         }
         let Err(error) = done else { return done };
         if self.is_json() {
-            print(document("failed", &[error.to_string()], &Value::Null))?;
+            print(document(JsonStatus::Failed, &[error.to_string()], &Value::Null))?;
             return Err(error);
         }
         // As for any other missing argument, only standard error is used.
@@ -117,10 +139,10 @@ impl Interaction {
             return print_messages(report);
         }
         let status = match report.status {
-            RescueStatus::Planned { .. } => "planned",
-            RescueStatus::Refused => "refused",
-            RescueStatus::Done => "done",
-            RescueStatus::NotServing => "not_serving",
+            RescueStatus::Planned { .. } => JsonStatus::Planned,
+            RescueStatus::Refused => JsonStatus::Refused,
+            RescueStatus::Done => JsonStatus::Done,
+            RescueStatus::NotServing => JsonStatus::NotServing,
         };
         print(document(status, &report.messages, &report.json.parse()?))?;
         Ok(report.is_ok())
@@ -128,9 +150,9 @@ impl Interaction {
 }
 
 /// The JSON output of docs/rescue.md. Fields that `fields` lacks are null.
-pub(crate) fn document(status: &str, messages: &[String], fields: &Value) -> Value {
+pub(crate) fn document(status: JsonStatus, messages: &[String], fields: &Value) -> Value {
     json!({
-        "status": status,
+        "status": status.code(),
         "messages": messages,
         "reason": fields["reason"],
         "plan": fields["plan"],

@@ -4,6 +4,8 @@ use quorate_backup::{BackupError, Catalog, Folder, Period, Point, Repository, rf
 use quorate_store::TimelineId;
 use serde_json::{Value, json};
 
+use crate::interaction::JsonStatus;
+
 /// The timelines of a location.
 pub(crate) struct Listing {
     location: Repository,
@@ -74,8 +76,9 @@ impl Listing {
 
     /// The fields are documented in docs/rescue.md.
     pub(crate) fn json(&self) -> Value {
-        let timelines: Vec<_> = self.timelines.iter().map(|one| one.json(&self.location)).collect();
-        json!({"status": "done", "timelines": timelines})
+        let timelines: Vec<_> =
+            self.timelines.iter().map(|timeline| timeline.json(&self.location)).collect();
+        json!({"status": JsonStatus::Done.code(), "timelines": timelines})
     }
 }
 

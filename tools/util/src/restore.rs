@@ -22,7 +22,7 @@ use crate::commands::{
     with_new_id_if_alone,
 };
 use crate::earlier_backup;
-use crate::interaction::document;
+use crate::interaction::{JsonStatus, document};
 use crate::interrupts;
 use crate::list::Listing;
 use crate::output::{Done, note, print, print_lines};
@@ -91,7 +91,7 @@ fn print_created(command: &RestoreBackup, created: &Created) -> Done {
         return created.print();
     }
     let messages = [&created.cluster.notes[..], &created.lines].concat();
-    print(document("done", &messages, &json!({"cluster": created.cluster.json()})))
+    print(document(JsonStatus::Done, &messages, &json!({"cluster": created.cluster.json()})))
 }
 
 /// Returns the snapshot file in `--from`, or `None` for a continuous backup.

@@ -35,7 +35,9 @@ impl Planner<'_> {
             change.ancestors = parent.map_or(Vec::new(), |parent| parent.ancestors_up_to(revision));
         } else {
             change.ancestors = backups::ancestors(location, ancestry, revision);
-            given_up.extend(ancestry.timeline.as_ref().map(|one| (one, ancestry.client_writes)));
+            given_up.extend(
+                ancestry.timeline.as_ref().map(|timeline| (timeline, ancestry.client_writes)),
+            );
         }
         // A replaced machine commits the end of its log when it boots, without any client
         // (FOLDER-2).
@@ -50,7 +52,8 @@ impl Planner<'_> {
         let Some(location) = location else { return change };
         for folder in location.open() {
             // An interrupted attempt may have announced a timeline, which has never served.
-            if folder.is_used() && change.replaced.iter().any(|one| one.id == folder.id()) {
+            if folder.is_used() && change.replaced.iter().any(|replaced| replaced.id == folder.id())
+            {
                 change.ending_timelines.insert(folder.id().to_string());
             }
         }
@@ -69,7 +72,7 @@ impl Planner<'_> {
         for folder in self.survey.open_folders.iter().filter_map(|id| location.get(*id)) {
             let mut states = self.timelines.iter().filter_map(|timeline| timeline.rebuilt.as_ref());
             let is_kept =
-                states.any(|one| backups::has_all_writes(one.state_machine.ancestry(), folder));
+                states.any(|state| backups::has_all_writes(state.state_machine.ancestry(), folder));
             // An intact listing is a source, and the plan lists what its damaged objects lose.
             let is_listed = folder.end().is_some() && folder.check_end().is_ok();
             if folder.damage().is_some() || !is_kept && !is_listed {

@@ -151,31 +151,39 @@ impl Planner<'_> {
     }
 
     /// Refuses to replace a later state's locks unless the operator has chosen how (HOLDERS-1).
-    /// `has_lost_writes`: the data lacks writes that no other timeline shows.
-    pub(super) fn check_locks(&self, has_lost_writes: bool) -> Result<(), StaleLocks> {
-        let Self { survey, options, rebuilt: kept, .. } = *self;
-        let store = kept.state_machine.store();
+    pub(super) fn check_locks(&self, plan: &Plan) -> Result<(), StaleLocks> {
+        let options = self.options;
+        let store = self.rebuilt.state_machine.store();
         let has_chosen = options.keeps_leased_keys || options.omits_leased_keys;
         // The older commands run unattended, and the clients of a mirror still use etcd.
         if has_chosen || options.mode != Mode::Rescue || store.mirror().is_some() {
             return Ok(());
         }
         let locks = Locks::of(store);
-        let point = survey.restored_point.as_ref();
-        let is_latest_point = point.map_or(options.is_latest_point, |point| point.is_latest);
-        // A snapshot has no members, and may be of any age.
-        let is_rescue_of_members = options.restore.is_none() && !kept.voters().is_empty();
-        let mut knows_latest = is_rescue_of_members || is_latest_point;
-        for (other, rebuilt) in self.discarded_states() {
-            locks.check_against(&Locks::of(rebuilt.state_machine.store()))?;
-            let has_backup = other.sources.iter().any(|at| survey.sources[*at].backup.is_some());
-            let missing = Voters::of(survey, other, rebuilt).missing().len();
-            knows_latest |= has_backup || 2 * missing < rebuilt.voters().len();
+        for (_, discarded) in self.discarded_states() {
+            locks.check_against(&Locks::of(discarded.state_machine.store()))?;
         }
-        if knows_latest && !has_lost_writes {
+        if self.knows_latest_state() && !plan.has_lost_writes {
             return Ok(());
         }
         locks::check_against_unknown(locks.keys())
+    }
+
+    /// Whether the chosen or a discarded timeline has the old cluster's latest state.
+    fn knows_latest_state(&self) -> bool {
+        let Self { survey, options, .. } = *self;
+        let point = survey.restored_point.as_ref();
+        let is_latest_point = point.map_or(options.is_latest_point, |point| point.is_latest);
+        // A snapshot has no members, and may be of any age.
+        let is_rescue_of_members = options.restore.is_none() && !self.rebuilt.voters().is_empty();
+        if is_rescue_of_members || is_latest_point {
+            return true;
+        }
+        self.discarded_states().any(|(other, rebuilt)| {
+            let has_backup = other.sources.iter().any(|at| survey.sources[*at].backup.is_some());
+            let missing = Voters::of(survey, other, rebuilt).missing().len();
+            has_backup || 2 * missing < rebuilt.voters().len()
+        })
     }
 
     /// Refuses unless the command names the lost members, and the servers with a leader. Their

@@ -3,7 +3,7 @@
 
 use quorate_etcd_files::Options as Changes;
 use quorate_planted::planted;
-use quorate_store::{Auth, ClusterSize, MemberInfo, Timeline, TimelineId};
+use quorate_store::{ClusterSize, MemberInfo, Timeline, TimelineId};
 
 use super::Planner;
 use super::backup::BackupChange;
@@ -16,12 +16,7 @@ use crate::survey::{AuthChoice, Mode, Options, Survivor};
 impl Planner<'_> {
     /// Turns the options into changes of the chosen data. This is the only place that does: the
     /// plan describes the result, and the rescue writes it (RESCUE-12).
-    pub(super) fn first_state(
-        &self,
-        first_revision: u64,
-        kept_auth: Option<Auth>,
-        backup: &BackupChange,
-    ) -> FirstState {
+    pub(super) fn first_state(&self, first_revision: u64, backup: &BackupChange) -> FirstState {
         let state_machine = &self.rebuilt.state_machine;
         let store = state_machine.store();
         // The clients of a mirror still use etcd, which has their leases.
@@ -47,7 +42,7 @@ impl Planner<'_> {
                 without_auth: self.options.auth == AuthChoice::Omit,
                 without_leases,
             },
-            auth: kept_auth,
+            auth: if self.options.auth == AuthChoice::Keep { self.current_auth() } else { None },
             omitted,
         }
     }

@@ -17,23 +17,24 @@ use crate::refusal::Refusal;
 use crate::survey::AuthChoice;
 
 impl Planner<'_> {
-    /// The users that take the place of those in the chosen data, if any.
-    pub(super) fn kept_auth(&self) -> Result<Option<Auth>, Refusal> {
+    /// Refuses if the operator must choose the users, or has chosen unknown ones.
+    pub(super) fn check_auth(&self) -> Result<(), Refusal> {
         match self.options.auth {
-            AuthChoice::Restore | AuthChoice::Omit => Ok(None),
-            AuthChoice::Keep => self.current_auth().map(Some).ok_or(Refusal::UnknownUsers),
-            AuthChoice::Default => {
-                let is_restore = self.options.restore.is_some();
-                if is_restore && self.current_states().iter().any(|one| self.needs_choice(one)) {
-                    return Err(Refusal::OtherUsers);
-                }
-                Ok(None)
+            AuthChoice::Keep if self.current_auth().is_none() => Err(Refusal::UnknownUsers),
+            AuthChoice::Default
+                if self.options.restore.is_some()
+                    && self.current_states().iter().any(|state| self.needs_choice(state)) =>
+            {
+                Err(Refusal::OtherUsers)
+            }
+            AuthChoice::Default | AuthChoice::Restore | AuthChoice::Keep | AuthChoice::Omit => {
+                Ok(())
             }
         }
     }
 
     /// The users of the replaced cluster; `None` if they are unknown or ambiguous.
-    fn current_auth(&self) -> Option<Auth> {
+    pub(super) fn current_auth(&self) -> Option<Auth> {
         let states = self.current_states();
         let Some((first, others)) = states.split_first() else {
             // The survey does not rebuild the state of a cluster without keys and users.
