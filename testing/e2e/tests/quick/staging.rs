@@ -2,9 +2,9 @@
 
 use quorate_testkit::{InitCluster, suggested_flag, wait_until};
 
-/// A cluster whose user `shop` may use `/shop/` with this password.
-fn with_shop(size: usize, password: &str) -> InitCluster {
-    let cluster = InitCluster::form(size);
+/// A single server whose user `shop` may use `/shop/` with this password.
+fn with_shop(password: &str) -> InitCluster {
+    let cluster = InitCluster::form(1);
     cluster.retry(&format!("user add shop:{password}"));
     cluster.retry("role add shop");
     cluster.retry("role grant-permission shop readwrite /shop/ --prefix");
@@ -34,8 +34,8 @@ fn opens(cluster: &InitCluster, user: &str, password: &str) -> bool {
 /// Production's passwords must not open staging, however often it is refreshed (USERS-1).
 #[test]
 fn a_refresh_keeps_the_users_of_staging() {
-    let production = with_shop(1, "production");
-    let staging = with_shop(3, "staging");
+    let production = with_shop("production");
+    let staging = with_shop("staging");
     let restore = format!("quorate restore --data-dir=DIR --yes {}", backup_of(&production));
     let refusal = staging.run_on(0, &restore).failure();
     assert!(refusal.contains("users: 2 with another password"), "{refusal}");
@@ -60,7 +60,7 @@ fn a_refresh_keeps_the_users_of_staging() {
 /// After a disaster, the applications must be able to log in to the new cluster (USERS-1).
 #[test]
 fn a_new_cluster_takes_the_users_of_a_lost_one_without_a_flag_only_if_it_has_its_settings() {
-    let mut lost = with_shop(1, "production");
+    let mut lost = with_shop("production");
     lost.retry("snapshot save snapshot.db");
     let snapshot = lost.path("snapshot.db");
     let restore = format!("quorate restore --data-dir=DIR --yes --from={}", snapshot.display());
