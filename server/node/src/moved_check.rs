@@ -3,7 +3,6 @@
 //! That reads them and parts of the backup, so it runs on a thread, and only if `doctor` asks.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,8 +13,7 @@ use quorate_proto::inspect::MovedDirectory;
 use quorate_store::{AlarmKind, Ancestry, TimelineId};
 
 use crate::base::Base;
-use crate::data_dir::aside::{is_moving, moved_sizes};
-use crate::data_dir::is_member_file;
+use crate::data_dir::aside::{has_only_member_files, is_moving, moved_sizes};
 use crate::disk::FsDisk;
 use crate::mutex::Mutex;
 use crate::unlocked::{Unlocked, spawn_thread};
@@ -186,8 +184,7 @@ impl Cache {
 
     fn read_directory(&mut self, path: &Path, bytes: u64) -> Result<MovedWrites, Doubt> {
         // The operator may have put a snapshot there.
-        let mut files = fs::read_dir(path).map_err(|_| Doubt::OtherFiles)?;
-        if !files.all(|file| file.is_ok_and(|file| is_member_file(&file.path()))) {
+        if !has_only_member_files(path).unwrap_or(false) {
             return Err(Doubt::OtherFiles);
         }
         let key = (path.to_owned(), bytes);

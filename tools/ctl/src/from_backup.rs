@@ -221,6 +221,7 @@ impl Backup {
                 }
                 None => failed(error),
             },
+            BackupError::Key(_) => not_in_backup(error),
             _ => failed(error),
         }
     }

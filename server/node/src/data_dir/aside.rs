@@ -261,6 +261,11 @@ fn files(path: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
+/// Whether a directory has nothing but a member's files.
+pub(crate) fn has_only_member_files(path: &Path) -> io::Result<bool> {
+    Ok(files(path)?.len() == fs::read_dir(path)?.count())
+}
+
 /// The present and the future directory of a move.
 fn unfinished_move(path: &Path) -> io::Result<Option<(PathBuf, PathBuf)>> {
     let names = list_moved(path)?;

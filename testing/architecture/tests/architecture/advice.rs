@@ -11,6 +11,8 @@ use quorate_programs::workspace::{has_ending, root, walk};
 const FOLDERS: [&str; 6] = ["core", "base", "operations", "server", "tools", "packaging/helm"];
 /// The demo destroys its own data on request.
 const DEMO: &str = "tools/quorate/src/demo";
+/// Prints `rm` only for a folder whose writes are proven to be elsewhere (MOVED-1).
+const PROVEN_SAFE: &str = "tools/ctl/src/commands/doctor/moved.rs";
 const DESTRUCTIVE: &str = concat!(
     r"(?i)\brm -r|\bwipe\b|delete (the |its |their )?(pvc|data director)|kubectl delete pvc",
     r"|\bempty (the|this|that|its|their) (\S+ )?(data )?director",
@@ -35,7 +37,7 @@ fn no_message_advises_destroying_data() -> Result<()> {
     for folder in FOLDERS {
         for file in walk(&root().join(folder))? {
             let name = file.strip_prefix(root())?.display().to_string();
-            let is_exempt = name.contains("/test") || name.starts_with(DEMO);
+            let is_exempt = name.contains("/test") || name.starts_with(DEMO) || name == PROVEN_SAFE;
             if has_ending(&file, &["rs", "js", "yaml", "txt"]) && !is_exempt {
                 let found = find(&read_to_string(&file)?)?;
                 violations.extend(found.iter().map(|phrase| format!("{name}: {phrase}")));
