@@ -116,10 +116,11 @@ fn repeat_with(location: &Location) -> String {
     let mut words = vec!["quorate".to_owned()];
     let mut arguments = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned());
     while let Some(argument) = arguments.next() {
-        if SOURCE_FLAGS.contains(&&argument[..]) {
-            arguments.next();
-        } else if argument.split_once('=').is_none_or(|(flag, _)| !SOURCE_FLAGS.contains(&flag)) {
-            words.push(quote(&argument));
+        match argument.split_once('=') {
+            None if SOURCE_FLAGS.contains(&&argument[..]) => _ = arguments.next(),
+            None => words.push(quote(&argument)),
+            Some((flag, _)) if SOURCE_FLAGS.contains(&flag) => {}
+            Some((flag, value)) => words.push(format!("{}={}", quote(flag), quote(value))),
         }
     }
     words.push(format!("--from={}", quote(&location.url)));
