@@ -280,6 +280,7 @@ pub struct Import {
 #[derive(Clone, Debug, Eq, Parser, PartialEq)]
 #[command(name = "quorate restore", bin_name = "quorate restore", disable_version_flag = true)]
 #[command(mut_arg("bump_revision", |arg| arg.requires(Resettable::<Id>::Reset).help(EXACT_BUMP)))]
+#[command(mut_arg("bump_revision", |arg| arg.hide_short_help(true)))]
 pub struct RestoreBackup {
     /// A snapshot file, or the directory or URL of a continuous backup.
     ///
@@ -394,7 +395,7 @@ pub struct Restore {
     /// Let a new directory replace the old cluster in --backup-to.
     ///
     /// The new cluster backs up there as a new timeline, which later restores use by default.
-    #[arg(long)]
+    #[arg(long, hide_short_help = true)]
     pub continue_backup: bool,
     /// Key file for an encrypted backup.
     #[arg(long, value_name = "FILE", value_hint = ValueHint::AnyPath)]

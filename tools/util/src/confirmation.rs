@@ -11,7 +11,7 @@ pub(crate) struct Confirmation {
     /// A plan prints this flag with the timelines that it replaces. The command then refuses to
     /// replace any other one, such as that of the cluster which it has created.
     #[arg(long, value_name = "TIMELINES", num_args = 0..=1, require_equals = true)]
-    #[arg(value_delimiter = ',')]
+    #[arg(value_delimiter = ',', hide_short_help = true)]
     apply: Option<Vec<String>>,
     /// Confirm that these missing members are lost.
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]

@@ -32,7 +32,7 @@ pub(crate) struct Interaction {
     #[arg(short, long, value_enum, default_value_t, ignore_case = true)]
     write_out: Format,
     /// List every change in the plan, and the last log entry and Raft term of each source.
-    #[arg(long)]
+    #[arg(long, hide_short_help = true)]
     pub(crate) verbose: bool,
 }
 

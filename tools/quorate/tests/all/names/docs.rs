@@ -20,7 +20,7 @@ pub(super) const CHART_VALUES: &str = "packaging/helm/quorate/values.yaml";
 const OPENAPI: &str = "docs/openapi.json";
 
 /// The command whose exit codes a page explains. `None` if they are another program's.
-const EXITING_COMMANDS: [(&str, Option<&str>); 8] = [
+const EXITING_COMMANDS: [(&str, Option<&str>); 9] = [
     ("docs/guide/backup.md", Some("quoratectl backup status")),
     ("docs/guide/kubeadm.md", None),
     ("docs/guide/monitoring.md", Some("quoratectl doctor")),
@@ -28,6 +28,7 @@ const EXITING_COMMANDS: [(&str, Option<&str>); 8] = [
     ("docs/guide/troubleshooting.md", Some("quorate")),
     ("docs/promises.md", Some("quoratectl")),
     ("docs/recover.md", Some("quoratectl recover")),
+    ("docs/rescue.md", Some("quorate rescue")),
     ("docs/verify.md", Some("quorate migrate")),
 ];
 
