@@ -169,6 +169,8 @@ pub struct Member {
     /// Changes made since the last purge.
     changes: usize,
     install: Install,
+    /// The applied index at which the files were last copied for an unproven state (FORK-3).
+    copied_index: Option<u64>,
     /// As last reported to the owner. The owner reads the initial value from
     /// [`Consensus::quarantine`].
     quarantine: Option<Quarantine>,
@@ -211,6 +213,7 @@ impl Member {
             has_compacted: false,
             changes: 0,
             install: Install::None,
+            copied_index: None,
             is_low_on_space: false,
             has_ticked: false,
             stops: None,

@@ -264,6 +264,11 @@ impl Receiving {
         self.loader.oldest_revision()
     }
 
+    /// See [`Loader::ancestry`].
+    pub fn ancestry(&self) -> &quorate_store::Ancestry {
+        self.loader.ancestry()
+    }
+
     /// Whether the end was received.
     pub fn is_complete(&self) -> bool {
         self.is_complete

@@ -132,6 +132,11 @@ impl Loader {
         self.has_head.then(|| self.store.oldest())
     }
 
+    /// The ancestry of the state; the default until its row has arrived.
+    pub fn ancestry(&self) -> &Ancestry {
+        &self.ancestry
+    }
+
     /// Reads the next row.
     ///
     /// # Errors

@@ -12,7 +12,7 @@ use quorate_log::{EntryAt, LogError};
 use quorate_member::transfer::Receiving;
 use quorate_member::{LogRequest, Quarantine, StateMachine};
 use quorate_planted::planted;
-use quorate_store::Comparison;
+use quorate_store::{Ancestry, Comparison, MemberInfo};
 
 use crate::worker::{TransferError, Worker};
 
@@ -20,6 +20,18 @@ use crate::worker::{TransferError, Worker};
 type ReceivedState = Option<Box<StateMachine>>;
 /// The log's response with the locations of a frame's values.
 type Locations = Receiver<Result<Vec<EntryAt>, LogError>>;
+
+/// The copy of this member's files that FORK-3 may require. It is made as early as possible,
+/// because it also pins the values that were received before.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum FileCopy {
+    /// The ancestry of the state has not arrived yet.
+    Undecided,
+    /// It is made once the log has written all frames so far.
+    Due,
+    /// It was made, or is not needed.
+    Settled,
+}
 
 #[derive(Debug)]
 pub(crate) struct ReceiveJob {
@@ -30,6 +42,7 @@ pub(crate) struct ReceiveJob {
     unsynced_bytes: usize,
     max_unsynced_bytes: usize,
     has_last_frame: bool,
+    copy: FileCopy,
     /// Bytes received so far.
     pub(crate) bytes: u64,
 }
@@ -42,6 +55,7 @@ impl ReceiveJob {
             unsynced_bytes: 0,
             max_unsynced_bytes,
             has_last_frame: false,
+            copy: FileCopy::Undecided,
             bytes: 0,
         }
     }
@@ -53,7 +67,10 @@ impl ReceiveJob {
     ) -> ControlFlow<Result<ReceivedState, TransferError>, bool> {
         let result = if is_cancelled {
             Err(TransferError::Cancelled)
-        } else if self.has_last_frame || self.unsynced_bytes > self.max_unsynced_bytes {
+        } else if self.has_last_frame
+            || self.copy == FileCopy::Due
+            || self.unsynced_bytes > self.max_unsynced_bytes
+        {
             self.load_frame(worker)
         } else {
             self.read_frame(worker)
@@ -109,11 +126,13 @@ impl ReceiveJob {
         worker: &mut impl Worker,
     ) -> Result<ControlFlow<ReceivedState, bool>, TransferError> {
         let Some((_, locations)) = self.unsynced.front() else {
-            let state = self.finish()?;
-            if state.as_ref().is_some_and(|state| may_lack_writes(worker, state)) {
+            if self.copy == FileCopy::Due {
                 worker.keep_files()?;
+                worker.member(|member, _| member.note_current_copy());
+                self.copy = FileCopy::Settled;
+                return Ok(Continue(true));
             }
-            return Ok(Break(state));
+            return self.finish().map(Break);
         };
         let locations = match locations.as_ref().map(|receiver| worker.response(receiver)) {
             None => Vec::new(),
@@ -125,6 +144,12 @@ impl ReceiveJob {
         self.unsynced_bytes -= frame.len();
         let receiving = self.receiving.as_mut().expect("the head comes first");
         receiving.take(frame, &locations)?;
+        // A state without a timeline has no row for its ancestry.
+        let has_ancestry = receiving.ancestry().timeline.is_some() || receiving.is_complete();
+        if self.copy == FileCopy::Undecided && has_ancestry {
+            let is_due = may_lose_writes(worker, receiving.ancestry());
+            self.copy = if is_due { FileCopy::Due } else { FileCopy::Settled };
+        }
         Ok(Continue(true))
     }
 
@@ -135,9 +160,9 @@ impl ReceiveJob {
     }
 }
 
-/// Whether this member's files may be the last copy of a write, once `received` replaces them
-/// (FORK-3). If the pasts are known to diverge, the driver stops the member instead.
-fn may_lack_writes(worker: &mut impl Worker, received: &StateMachine) -> bool {
+/// Whether this member's files may be the last copy of a write, which a state with the ancestry
+/// `received` would replace (FORK-3). If the pasts are known to diverge, the driver stops instead.
+fn may_lose_writes(worker: &mut impl Worker, received: &Ancestry) -> bool {
     if planted!(ReplacesUnprovenPast) {
         return false;
     }
@@ -146,8 +171,16 @@ fn may_lack_writes(worker: &mut impl Worker, received: &StateMachine) -> bool {
         // The files were kept when the transfer began, unless the leader has this log (REPAIR-5).
         return false;
     }
+    if worker.member(|member, _| member.has_current_copy()) {
+        return false;
+    }
     worker.read(|local| {
-        let comparison = local.ancestry().compare(received.ancestry());
-        comparison == Comparison::Unknown && !local.store().is_unused()
+        has_own_writes(local) && local.ancestry().compare(received) == Comparison::Unknown
     })
+}
+
+/// Whether a state may have more than the imported data with which all members have begun.
+fn has_own_writes(state: &StateMachine) -> bool {
+    let has_started_member = state.membership().members().values().any(MemberInfo::has_started);
+    !state.store().is_unused() && (state.ancestry().timeline.is_some() || has_started_member)
 }

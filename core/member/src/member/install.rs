@@ -45,6 +45,16 @@ impl Member {
         self.consensus.note_files_kept();
     }
 
+    /// Whether an earlier transfer has left a copy of the files with all applied entries (FORK-3).
+    pub fn has_current_copy(&self) -> bool {
+        self.copied_index == Some(self.applied)
+    }
+
+    /// Notes such a copy.
+    pub fn note_current_copy(&mut self) {
+        self.copied_index = Some(self.applied);
+    }
+
     /// Takes a complete received state that ends with this entry. [`Effect::ReplaceState`] or
     /// [`Effect::DropState`] will follow.
     pub fn received_state(&mut self, index: u64, term: u64) {
