@@ -781,14 +781,18 @@ fn is_fork(local: &StateMachine, received: &StateMachine, is_trusted: bool) -> b
     if planted!(IgnoresEpochsOfState) {
         comparison = Comparison::Unknown;
     }
-    // Along one log, terms never decrease.
-    if comparison.is_conflict() || index <= local_index && term > local_term {
+    if comparison.is_conflict() {
         return true;
     }
-    let write = local.store().newest_write();
-    let lacks_write = is_trusted && write.is_some_and(|write| received.store().lacks_write(write));
+    // Along one log, terms never decrease.
+    if index <= local_index && term > local_term {
+        return true;
+    }
     // An older state is harmless: this member has caught up meanwhile, or replays its log on it.
-    // Its last command may be in progress, and so follow the applied index.
-    let is_past_last_command = index >= local.ancestry().epochs.last().last_index;
-    comparison == Comparison::Extends && is_past_last_command || lacks_write && index >= local_index
+    if comparison == Comparison::Extends {
+        // The last command may be in progress, and so follow the applied index.
+        return index >= local.ancestry().epochs.last().last_index;
+    }
+    let write = local.store().newest_write();
+    is_trusted && index >= local_index && write.is_some_and(|id| received.store().lacks_write(id))
 }

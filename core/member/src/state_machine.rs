@@ -15,13 +15,13 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use quorate_log::{CopyLocation, EntryAt};
+use quorate_log::{CopyLocation, EntryAt, FoundEntry};
 use quorate_planted::{planted, test_assert};
 use quorate_store::codec::{DecodeError, Read, Write};
 use quorate_store::command::{FIRST_FORMAT, FORMAT, Operation, RequestId};
 use quorate_store::mirror::Change;
 use quorate_store::{
-    Ancestry, ClusterTime, Command, LeaseTime, Loader, LogPosition, MemberInfo, Membership,
+    Ancestry, ClusterTime, Command, Epoch, LeaseTime, Loader, LogPosition, MemberInfo, Membership,
     Outcome, Paused, ReplicatedState, Requester, Revision, Sliced, Store, ValueAt, Values,
 };
 
@@ -234,10 +234,13 @@ impl StateMachine {
         self.state.ancestry()
     }
 
-    /// The length of its last command in the upper half, and that command's CRC32C in the lower
-    /// one; 0 if they are unknown.
-    pub fn fingerprint(&self) -> u64 {
-        self.fingerprint
+    /// Its last command, without a location; `None` if that is unknown.
+    pub fn last_command(&self) -> Option<FoundEntry> {
+        let Epoch { term, last_index: index, .. } = self.ancestry().epochs.last();
+        // The inverse of `fingerprint_of`.
+        let len = (self.fingerprint >> 32) as u32;
+        let crc = self.fingerprint as u32;
+        (len > 0 && index > 0).then(|| FoundEntry { index, term, at: EntryAt::default(), len, crc })
     }
 
     /// See [`ReplicatedState::store`].

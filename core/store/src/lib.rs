@@ -214,7 +214,7 @@ pub use membership::Membership;
 pub use memory::{
     CHANGE_MEMORY_BYTES, LEASE_COPY_MEMORY_BYTES, LEASE_TIMER_MEMORY_BYTES, key_memory_bytes,
 };
-pub use past::Comparison;
+pub use past::{Comparison, WriteId};
 pub use quorate_memory::Refusal as MemoryRefusal;
 pub use range::{Bounds, KeyEnd, KeyRange};
 pub use read::{RangeRows, ReadError, Row};

@@ -22,6 +22,7 @@
 //!
 //! Source: docs/decisions/031-timelines.md.
 
+use crate::history::Change;
 use crate::timeline::MAX_EPOCHS;
 use crate::{Ancestry, Epoch, Relation, Revision, Store, UnixMs};
 
@@ -39,8 +40,15 @@ pub enum Comparison {
     DivergesAt(u64),
     /// Their logs began apart: they are from different clusters, or a restore lies between them.
     Separate,
-    /// Nothing shows any of these. The caller must not merge them, or give up one for the other.
+    /// The epochs prove none of the above. The caller must not merge the two, or discard either.
     Unknown,
+}
+
+/// Identifies a write among those that copies of a cluster have made at one revision.
+#[derive(Clone, Copy, Debug)]
+pub struct WriteId {
+    revision: Revision,
+    wall: UnixMs,
 }
 
 impl Ancestry {
@@ -62,7 +70,7 @@ impl Ancestry {
         }
     }
 
-    /// `None` if that is unknown.
+    /// Whether `other` has all commands of this past; `None` if the epochs do not show it.
     fn is_prefix_of(&self, other: &Self) -> Option<bool> {
         let Some(last) = self.epochs.0.last() else {
             // Commands that were converted from an old format have neither epochs nor a timeline.
@@ -72,9 +80,9 @@ impl Ancestry {
             return Some(last.last_index <= same.last_index);
         }
         let has_all_epochs = other.timeline.is_some() && other.epochs.0.len() < MAX_EPOCHS;
-        let first = other.epochs.0.first();
+        let oldest = other.epochs.0.first();
         let is_older =
-            first.is_none_or(|one| last.term < one.term && last.last_index < one.last_index);
+            oldest.is_none_or(|first| last.term < first.term && last.last_index < first.last_index);
         (has_all_epochs || !is_older).then_some(false)
     }
 
@@ -86,7 +94,7 @@ impl Ancestry {
 
     fn find(&self, epoch: &Epoch) -> Option<&Epoch> {
         let mut epochs = self.epochs.0.iter();
-        epochs.find(|one| one.term == epoch.term && one.fingerprint == epoch.fingerprint)
+        epochs.find(|ours| ours.term == epoch.term && ours.fingerprint == epoch.fingerprint)
     }
 }
 
@@ -96,26 +104,26 @@ impl Comparison {
         matches!(self, Self::Equal | Self::Prefix | Self::Extends)
     }
 
-    /// Whether they are known not to be.
+    /// Whether the pasts are known to be of different logs.
     pub fn is_conflict(self) -> bool {
         matches!(self, Self::DivergesAt(_) | Self::Separate)
     }
 }
 
 impl Store {
-    /// The revision and the time of its newest write, if the history has it. A mirror has none: its
-    /// revisions are those of its source, and may repeat.
-    pub fn newest_write(&self) -> Option<(Revision, UnixMs)> {
-        let change =
-            self.changes(self.revision()).next().filter(|one| one.revision == self.revision())?;
-        (change.wall.0 > 0 && self.mirror().is_none()).then_some((change.revision, change.wall))
+    /// Its newest write, if the history has it. A mirror has none: its revisions are those of its
+    /// source, and may repeat.
+    pub fn newest_write(&self) -> Option<WriteId> {
+        let Change { revision, wall, .. } = self.changes(self.revision()).next()?;
+        let is_known = revision == self.revision() && wall.0 > 0 && self.mirror().is_none();
+        is_known.then_some(WriteId { revision, wall })
     }
 
     /// Whether the history proves that this store lacks the [`Self::newest_write`] of an older one.
-    pub fn lacks_write(&self, write: (Revision, UnixMs)) -> bool {
-        let (revision, wall) = write;
-        let has_write = self.changes(revision).next().is_some_and(|change| change.wall == wall);
-        revision > self.oldest() && self.mirror().is_none() && !has_write
+    pub fn lacks_write(&self, write: WriteId) -> bool {
+        let change = self.changes(write.revision).next();
+        let has_write = change.is_some_and(|change| change.wall == write.wall);
+        write.revision > self.oldest() && self.mirror().is_none() && !has_write
     }
 }
 

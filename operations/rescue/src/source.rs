@@ -11,7 +11,7 @@ use quorate_log::{
 };
 use quorate_member::{StateMachine, write_rows};
 use quorate_planted::planted;
-use quorate_store::{Ancestry, Cursor, Epoch, MemberInfo, Revision, Timeline, UnixMs};
+use quorate_store::{Ancestry, Cursor, Epoch, MemberInfo, Timeline, UnixMs, WriteId};
 
 use crate::WriteError;
 
@@ -56,7 +56,7 @@ pub(crate) struct Summary {
     /// 0 if it has no state.
     pub(crate) revision: u64,
     pub(crate) last_write: Option<UnixMs>,
-    pub(crate) newest_write: Option<(Revision, UnixMs)>,
+    pub(crate) newest_write: Option<WriteId>,
     /// Its last command, without data. A checkpoint has it even if the log was freed.
     pub(crate) last_command: Option<Run>,
     /// It has never had a key or a user.
@@ -66,6 +66,7 @@ pub(crate) struct Summary {
 impl Summary {
     pub(crate) fn of(state_machine: &StateMachine) -> Self {
         let store = state_machine.store();
+        let last_command = state_machine.last_command();
         Self {
             applied: state_machine.applied().0,
             members: state_machine.members(),
@@ -74,7 +75,8 @@ impl Summary {
             revision: store.revision().get(),
             last_write: store.newest_wall().filter(|wall| wall.0 > 0),
             newest_write: store.newest_write(),
-            last_command: last_command(state_machine),
+            last_command: last_command
+                .map(|entry| Run { entries: vec![entry], commit: entry.index }),
             is_unused: store.is_unused(),
         }
     }
@@ -334,14 +336,6 @@ impl Source {
 /// The entries of a run that it knows to be committed.
 pub(crate) fn committed_entries(run: &Run) -> &[FoundEntry] {
     &run.entries[..run.entries.partition_point(|entry| entry.index <= run.commit)]
-}
-
-fn last_command(state_machine: &StateMachine) -> Option<Run> {
-    let Epoch { term, last_index: index, .. } = state_machine.ancestry().epochs.last();
-    let len = (state_machine.fingerprint() >> 32) as u32;
-    let crc = state_machine.fingerprint() as u32;
-    let entry = FoundEntry { index, term, at: EntryAt::default(), len, crc };
-    (len > 0 && index > 0).then(|| Run { entries: vec![entry], commit: index })
 }
 
 /// Whether consecutive entries include this very entry.

@@ -9,7 +9,7 @@
 
 use std::cmp::Reverse;
 
-use quorate_log::{FoundEntry, Run};
+use quorate_log::Run;
 use quorate_planted::planted;
 use quorate_store::Comparison::{Equal, Prefix, Unknown};
 use quorate_store::command::CONVERTED_FORMAT;
@@ -17,7 +17,7 @@ use quorate_store::{Ancestry, Command};
 
 use crate::WriteError;
 use crate::rebuild::{Rebuilt, Replay, Segments};
-use crate::source::{Mark, Source, committed_entries, is_among};
+use crate::source::{Mark, Source, Summary, committed_entries, is_among};
 
 /// The sources of one timeline.
 pub(crate) struct FoundTimeline {
@@ -39,18 +39,26 @@ pub(crate) fn timelines(
     sources: &[Source],
     chosen: Option<&str>,
 ) -> Result<Vec<FoundTimeline>, WriteError> {
-    let timelines = group(sources, chosen, true)?;
+    let timelines = group(sources, chosen, GivenUp::Optional)?;
     if timelines.iter().all(|timeline| timeline.is_optional) {
         drop(timelines);
-        return group(sources, chosen, false);
+        return group(sources, chosen, GivenUp::Offered);
     }
     Ok(timelines)
+}
+
+/// What becomes of a timeline that the operator has given up before.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum GivenUp {
+    Optional,
+    /// There is no other kind of timeline.
+    Offered,
 }
 
 fn group(
     sources: &[Source],
     chosen: Option<&str>,
-    may_be_optional: bool,
+    given_up: GivenUp,
 ) -> Result<Vec<FoundTimeline>, WriteError> {
     let mut order: Vec<_> = (0..sources.len()).collect();
     order.sort_by_key(|at| Reverse(sources[*at].tip()));
@@ -68,7 +76,7 @@ fn group(
         group.sort_unstable();
         let is_given_up = group.iter().all(|at| sources[*at].is_optional)
             || has_no_writes_after_rescue(sources, &group);
-        let is_optional = may_be_optional && is_given_up;
+        let is_optional = is_given_up && given_up == GivenUp::Optional;
         let is_chosen = group.iter().any(|at| Some(&*sources[*at].name) == chosen);
         let name = String::new();
         let mut timeline =
@@ -87,7 +95,7 @@ fn group(
 /// Whether a source belongs to the timeline of a group, which begins with its newest source.
 fn belongs(source: &Source, sources: &[Source], group: &[usize]) -> bool {
     let newest = &sources[group[0]];
-    let mut members = group.iter().map(|position| &sources[*position]);
+    let members: Vec<_> = group.iter().map(|position| &sources[*position]).collect();
     if source.tip() > newest.tip() {
         return false;
     }
@@ -97,41 +105,46 @@ fn belongs(source: &Source, sources: &[Source], group: &[usize]) -> bool {
     if planted!(GuessesCluster) && source.cluster.and(newest.cluster).is_none() {
         return !logs_differ(source, newest);
     }
-    if members.clone().any(|member| contradicts(source, member)) {
+    if members.iter().any(|member| contradicts(source, member)) {
         return false;
     }
-    let Some(last) = source.last_committed_command() else {
-        return members.any(|member| is_same_cluster(source, member));
-    };
-    let mut pasts = members.clone().flat_map(Source::pasts);
-    let ours = source.pasts().into_iter().find(|past| past.epochs.last().last_index == last.1);
-    if ours.is_some_and(|ours| pasts.any(|past| matches!(ours.compare(past), Equal | Prefix))) {
-        return true;
+    match source.last_committed_command() {
+        None => members.iter().any(|member| is_same_cluster(source, member)),
+        Some(last) => {
+            is_prefix_by_epochs(source, last, &members) || is_prefix_by_logs(source, last, &members)
+        }
     }
-    // The uncommitted entries of the other members may have been replaced.
-    let logs = members.flat_map(Source::comparable_runs).map(committed_entries);
-    is_in_logs(source, last, logs.chain([newest.tail()]))
 }
 
-/// Whether one of `logs` has the command `last` of `source`, or a later one. A command has a
+/// Whether the epochs of a member prove that it has the commands of `source` up to `last`.
+fn is_prefix_by_epochs(source: &Source, last: Mark, members: &[&Source]) -> bool {
+    let (_, index) = last;
+    let ours = source.pasts().into_iter().find(|past| past.epochs.last().last_index == index);
+    let mut theirs = members.iter().flat_map(|member| member.pasts());
+    ours.is_some_and(|ours| theirs.any(|past| matches!(ours.compare(past), Equal | Prefix)))
+}
+
+/// Whether the log of a member has the command `last` of `source`, or a later one. A command has a
 /// request id and a time, so two logs that share it also share all before it.
-fn is_in_logs<'a>(
-    source: &Source,
-    last: Mark,
-    mut logs: impl Iterator<Item = &'a [FoundEntry]>,
-) -> bool {
+fn is_prefix_by_logs(source: &Source, last: Mark, members: &[&Source]) -> bool {
     let (term, index) = last;
     let mut commands: Vec<_> = source.comparable_runs().flat_map(|run| &run.entries).collect();
     commands.retain(|entry| entry.len > 0 && entry.term >= term && entry.index >= index);
+    let runs = members.iter().flat_map(|member| member.comparable_runs());
+    // The uncommitted entries of all but the newest member may have been replaced.
+    let mut logs = runs.map(committed_entries).chain([members[0].tail()]);
     logs.any(|log| commands.iter().any(|command| is_among(command, log)))
 }
 
 /// Whether two sources cannot both be right about what was committed.
 fn contradicts(one: &Source, other: &Source) -> bool {
-    let is_other_cluster = one.cluster.zip(other.cluster).is_some_and(|(one, other)| one != other);
-    let mut pairs = one.pasts().into_iter().flat_map(|ours| other.pasts().map(|past| (ours, past)));
-    let has_other_past = pairs.any(|(ours, theirs)| ours.compare(theirs).is_conflict());
-    is_other_cluster || has_other_past || logs_differ(one, other)
+    for ours in one.pasts() {
+        if other.pasts().iter().any(|theirs| ours.compare(theirs).is_conflict()) {
+            return true;
+        }
+    }
+    one.cluster.zip(other.cluster).is_some_and(|(one, other)| one != other)
+        || logs_differ(one, other)
 }
 
 /// Extends the past of a directory's own state by the committed entries that no replay has reached.
@@ -179,20 +192,27 @@ fn name(sources: &[Source], timelines: &[FoundTimeline], timeline: &FoundTimelin
 }
 
 impl FoundTimeline {
-    /// Replays its log. Leaves out a source whose last write the resulting history lacks: that is
-    /// all that shows a copy of a leader's memory, once the logs no longer overlap.
+    /// Replays its log, without the sources that turn out to be from a copied leader.
     fn rebuild(&mut self, sources: &[Source]) -> Result<(), WriteError> {
         self.rebuilt = Replay::new(sources, &self.sources).best()?;
-        let Some(Rebuilt { state_machine, values, .. }) = &self.rebuilt else { return Ok(()) };
-        self.sources.retain(|at| {
-            let summary = &sources[*at].summary;
-            [self.newest, values.base].contains(at)
-                || summary.applied > state_machine.applied().0
-                || !summary
-                    .newest_write
-                    .is_some_and(|write| state_machine.store().lacks_write(write))
-        });
-        Ok(())
+        let Some(foreign) = self.find_foreign_source(sources) else { return Ok(()) };
+        self.sources.retain(|position| *position != foreign);
+        self.rebuilt = None;
+        self.rebuild(sources)
+    }
+
+    /// A source whose last write the rebuilt state lacks, or the source of that state's checkpoint
+    /// if the write is the newest source's. Only this test detects a copy of a leader's memory
+    /// whose log does not overlap.
+    fn find_foreign_source(&self, sources: &[Source]) -> Option<usize> {
+        let Rebuilt { state_machine, values, .. } = self.rebuilt.as_ref()?;
+        let position = self.sources.iter().copied().find(|position| {
+            let Summary { applied, newest_write, .. } = sources[*position].summary;
+            applied <= state_machine.applied().0
+                && newest_write.is_some_and(|write| state_machine.store().lacks_write(write))
+        })?;
+        let foreign = if position == self.newest { values.base } else { position };
+        (foreign != self.newest).then_some(foreign)
     }
 
     /// Whether only the lack of a proof keeps it apart from a newer timeline.

@@ -28,7 +28,7 @@ enum Step {
     ElectLater,
     /// A new log begins with this state.
     Restore,
-    /// So many terms with a write pass that one or two more fill the list of epochs.
+    /// Adds terms with a write until the list of epochs is almost full.
     Age,
 }
 
@@ -139,8 +139,11 @@ impl History {
     fn reload(&mut self) {
         let mut loader = Loader::default();
         let mut cursor = self.state.begin_walk();
-        let mut load = |row: &[u8]| loader.row(Bytes::copy_from_slice(row)).unwrap();
-        while self.state.walk(&mut cursor, 100, &mut load) {}
+        let mut rows = Vec::new();
+        while self.state.walk(&mut cursor, 100, &mut |row| rows.push(row.to_vec())) {}
+        for row in rows {
+            loader.row(row.into()).unwrap();
+        }
         self.state = loader.finish().unwrap();
     }
 

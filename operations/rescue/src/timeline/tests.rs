@@ -3,13 +3,12 @@
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use quorate_log::{DirectoryId, Disk as _, EntryAt, Files, MemoryDisk, segment_name};
+use quorate_log::{DirectoryId, Disk as _, EntryAt, Files, FoundEntry, MemoryDisk, segment_name};
 use quorate_member::{Committed, DiskValues, StateMachine};
 use quorate_store::command::{Proposal, RequestId};
 use quorate_store::{ClusterTime, Operation, UnixMs};
 
 use super::*;
-use crate::source::Summary;
 
 /// The entries of four sides from index 2 on. A digit is the empty entry that begins that term, and
 /// a letter is a command. The second side has used a term again, and the third at the same index.
@@ -129,7 +128,7 @@ fn a_source_joins_only_a_log_that_has_its_committed_commands() {
 }
 
 fn group_positions(sources: &[Source]) -> Vec<Vec<usize>> {
-    let found = group(sources, None, true).unwrap();
+    let found = group(sources, None, GivenUp::Optional).unwrap();
     found.into_iter().map(|timeline| timeline.sources).collect()
 }
 
@@ -141,7 +140,7 @@ fn checkpoint_of(side: usize, index: u64) -> Source {
 fn a_source_from_before_a_fork_belongs_to_both_sides() {
     let sources = [checkpoint_of(0, 8), checkpoint_of(1, 8), checkpoint_of(0, 4)];
     assert_eq!(group_positions(&sources), [[0, 2], [1, 2]]);
-    let found = group(&sources, None, true).unwrap();
+    let found = group(&sources, None, GivenUp::Optional).unwrap();
     assert!(!found[1].may_precede(&found[0], &sources));
 }
 
@@ -150,7 +149,7 @@ fn a_log_without_the_start_of_its_term_joins_only_through_a_shared_command() {
     let damaged = Remains { side: 0, checkpoint: 3, entries: 7..=7, commit: 7 };
     let sources = [checkpoint_of(0, 8), damaged.source()];
     assert_eq!(group_positions(&sources), [[0], [1]]);
-    let found = group(&sources, None, true).unwrap();
+    let found = group(&sources, None, GivenUp::Optional).unwrap();
     assert!(found[1].may_precede(&found[0], &sources));
     let witness = Remains { side: 0, checkpoint: 6, entries: 7..=8, commit: 8 };
     let sources = [checkpoint_of(0, 8), damaged.source(), witness.source()];
@@ -196,12 +195,11 @@ fn a_source_after_a_fork_never_joins_the_other_side() {
 fn check_sides(sources: [Source; 3]) {
     let [witness, _, third] = &sources;
     let found = timelines(&sources, None).unwrap();
-    let joins = |position| {
-        found.iter().any(|one| one.sources.contains(&2) && one.sources.contains(&position))
-    };
+    let with_third = found.iter().filter(|timeline| timeline.sources.contains(&2));
+    let companions: Vec<_> = with_third.flat_map(|timeline| &timeline.sources).copied().collect();
     let case = format!("{} beside {}", third.name, witness.name);
-    assert_eq!(joins(1), third.tip().1 < FORK, "{case}");
-    assert_eq!(joins(0), third.commands().any(|entry| witness.has(entry)), "{case}");
+    assert_eq!(companions.contains(&1), third.tip().1 < FORK, "{case}");
+    assert_eq!(companions.contains(&0), third.commands().any(|entry| witness.has(entry)), "{case}");
 }
 
 #[test]
