@@ -71,12 +71,25 @@ fn is_refusal(error: &object_store::Error) -> bool {
     let is_denied_locally = causes.any(|cause| {
         cause.downcast_ref::<io::Error>().map(io::Error::kind) == Some(ErrorKind::PermissionDenied)
     });
-    // The library has no public type with the status. A disabled KMS key causes 400, and an
-    // archived blob 409.
-    let text = error.to_string();
     is_denied_locally
         || matches!(error, object_store::Error::InvalidPath { .. })
-        || ["400", "403", "409"].iter().any(|code| text.contains(&format!("status code: {code} ")))
+        || has_refusing_status(&error.to_string())
+}
+
+/// The library has no public type with the status, so this looks at its message.
+fn has_refusing_status(message: &str) -> bool {
+    // A disabled KMS key causes 400, and an archived blob 409.
+    let statuses = ["400", "403", "409"];
+    // S3 sends these transient errors with the same statuses.
+    let transient_codes = [
+        "ExpiredToken",
+        "OperationAborted",
+        "RequestTimeTooSkewed",
+        "RequestTimeout",
+        "TokenRefreshRequired",
+    ];
+    statuses.iter().any(|status| message.contains(&format!("status code: {status} ")))
+        && !transient_codes.iter().any(|code| message.contains(&format!("<Code>{code}</Code>")))
 }
 
 /// Removes credentials from a message of the library, which may include the store's response.
@@ -111,6 +124,19 @@ fn remove_secrets(message: &str, variables: &[(String, String)]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_transient_error_is_no_refusal_despite_its_status() {
+        for (status, code, is_refusal) in [
+            ("403 Forbidden", "InvalidObjectState", true),
+            ("403 Forbidden", "RequestTimeTooSkewed", false),
+            ("400 Bad Request", "ExpiredToken", false),
+            ("503 Service Unavailable", "SlowDown", false),
+        ] {
+            let message = format!("status code: {status}: <Error><Code>{code}</Code></Error>");
+            assert_eq!(has_refusing_status(&message), is_refusal, "{message}");
+        }
+    }
 
     #[test]
     fn messages_lose_credentials_and_echoed_requests() {
