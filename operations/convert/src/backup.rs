@@ -74,8 +74,12 @@ impl ConvertingStore {
         // A folder that cannot be read must not hide the others (BACKUP-17).
         for (id, lookup) in lookups {
             match lookup {
-                Ok(folder) => drop(self.folders.borrow_mut().insert(id, folder)),
-                Err(error) => drop(self.failures.borrow_mut().insert(id, error)),
+                Ok(folder) => {
+                    self.folders.borrow_mut().insert(id, folder);
+                }
+                Err(error) => {
+                    self.failures.borrow_mut().insert(id, error);
+                }
             }
         }
         Ok(Response::Names(names))

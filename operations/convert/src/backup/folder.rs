@@ -126,7 +126,8 @@ impl OldFolder {
 
     /// The id of its cluster; `None` if no readable object has it.
     pub(super) fn cluster_id(&self) -> Option<u64> {
-        Some(self.record().ok()??.cluster_id)
+        let record = self.record().ok().flatten()?;
+        Some(record.cluster_id)
     }
 
     /// The newest state in the name of an object; zeros if there is none.

@@ -125,7 +125,7 @@ fn other_files_in_the_old_folders_are_no_backup() {
     assert_eq!(objects.location().timelines().unwrap().iter().count(), 1);
 }
 
-/// BACKUP-17
+/// An error in one folder fails no scan (BACKUP-17).
 #[test]
 fn an_old_folder_that_cannot_be_listed_hides_no_other_one_and_stays_open() {
     struct Denying(Repository, &'static str);
