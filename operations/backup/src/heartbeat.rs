@@ -20,6 +20,7 @@
 //! RECORD-3: a leader reports a record or an end marker that it cannot write, unless the store has
 //!     never accepted an overwrite of the record.
 
+use std::mem;
 use std::time::Duration;
 
 use quorate_planted::planted;
@@ -31,7 +32,7 @@ use crate::config::WriterConfig;
 use crate::end_marker::MarkerName;
 use crate::error::BackupError;
 use crate::host::{Host, MemberRole, MemberView};
-use crate::object::{RECORD, Request, StoreResult};
+use crate::object::{RECORD, Request};
 use crate::point::Point;
 use crate::prefix::execute_in;
 use crate::record::{Record, Trailing};
@@ -40,7 +41,7 @@ use crate::window::RestoreWindow;
 
 /// After this number of intervals without a heartbeat, the leader writes the record in any case.
 const OVERDUE_HEARTBEATS: u32 = 2;
-/// This number of failures in a row is no passing fault of an object store.
+/// After this many consecutive failures, the error of an object store is reported.
 const LASTING_FAILURES: u32 = 2;
 
 /// What one process knows about the record and the end markers of its timeline.
@@ -100,7 +101,7 @@ impl Heartbeat {
 
     /// Takes the record that a check has read; `None` if it is missing or damaged.
     pub(crate) fn note_record(&mut self, record: Option<&Record>, now: Duration) {
-        let previous = std::mem::replace(&mut self.record.stored, record.cloned());
+        let previous = mem::replace(&mut self.record.stored, record.cloned());
         self.record.needs_repair = record.is_none();
         let Some(record) = record else { return };
         self.confirm(record.confirmed.0);
@@ -123,7 +124,7 @@ impl Heartbeat {
         self.own_upload = end.or(self.own_upload);
         self.chunk_written = member.now;
         if planted!(HidesBesideLatestTimeline) {
-            self.is_beside_latest = false;
+            self.heartbeat_written = member.now;
         }
         if self.has_markers(member) && !self.is_beside_latest {
             self.heartbeat_written = member.now;
@@ -150,7 +151,7 @@ impl Heartbeat {
         }
     }
 
-    /// Writes the record unless it can wait for the end of the upload, which may be long or fail.
+    /// Writes the record first if it is urgent, because the upload may be slow or fail.
     pub(crate) async fn before_chunk(
         &mut self,
         session: &mut Session<impl Host>,
@@ -213,8 +214,9 @@ impl Heartbeat {
     }
 
     fn is_record_due(&self, member: &MemberView, window: RestoreWindow) -> bool {
-        let has_news = self.record.sent.as_ref().is_some_and(|sent| window.has_news(&sent.window));
-        let is_due = has_news || member.now >= self.record.due;
+        let sent = self.record.sent.as_ref();
+        let has_changed = sent.is_some_and(|sent| window.has_unrecorded_change(&sent.window));
+        let is_due = has_changed || member.now >= self.record.due;
         self.is_record_urgent(member) || (is_due && member.role == MemberRole::Leader)
     }
 
@@ -231,41 +233,56 @@ impl Heartbeat {
         // upload, which is at most a heartbeat away.
         self.next_marker = Some(MarkerName::after(Some(upload)));
         let response = execute_in(session, id, name.put(upload)).await;
-        if self.marker_failures.note(response, "an end marker") {
-            self.client_writes = upload.client_writes;
+        if let Err(error) = response {
+            return self.marker_failures.add("an end marker", &error);
+        }
+        self.client_writes = upload.client_writes;
+        if mem::take(&mut self.marker_failures).count > 0 {
+            // No object names this marker's predecessor, so the record must restart the chain.
+            self.record.due = session.member.now;
         }
     }
 
     async fn write_record(&mut self, session: &mut Session<impl Host>, folder: FolderState) {
         self.await_rate_limit(session).await;
+        let record = self.next_record(&session.member, &folder);
+        let request = Request::put(RECORD, record.to_bytes());
+        match execute_in(session, record.timeline.id, request).await {
+            Ok(_) => {
+                self.record.failures = Failures::default();
+                self.record.stored = Some(record.clone());
+                // Readers list the markers from the record's upload on. The name that follows
+                // another leader's upload is that leader's.
+                let is_own = record.last_upload == self.own_upload;
+                self.next_marker = is_own.then_some(MarkerName::after(record.last_upload));
+            }
+            Err(error) => self.record.failures.add("the record", &error),
+        }
         let member = &session.member;
-        let record = Record {
+        if !self.has_markers(member) {
+            self.client_writes = record.last_upload.map_or(0, |upload| upload.client_writes);
+        }
+        let lacks_upload = record.last_upload != folder.last_upload;
+        let pause = if lacks_upload { self.pause() } else { self.record_pause(member) };
+        self.record.due = member.now + pause;
+        self.record.sent = Some(record);
+        self.record.needs_repair = false;
+        self.record.written = Some(member.now);
+        self.heartbeat_written = member.now;
+    }
+
+    fn next_record(&self, member: &MemberView, folder: &FolderState) -> Record {
+        // The first record must not look like an overwrite, even if it arrives late (RECORD-3).
+        let last_upload = if self.record.is_first_pending() { None } else { folder.last_upload };
+        Record {
             cluster_id: member.cluster_id,
-            timeline: folder.timeline,
-            last_upload: folder.last_upload,
+            timeline: folder.timeline.clone(),
+            last_upload,
             window: folder.window,
             wall_ms: member.applied.time.0,
             uptime_us: member.now.as_micros() as u64,
             confirmed: Trailing(self.confirmed),
-        };
-        let request = Request::put(RECORD, record.to_bytes());
-        let response = execute_in(session, record.timeline.id, request).await;
-        if self.record.failures.note(response, "the record") {
-            self.record.stored = Some(record.clone());
         }
-        let member = &session.member;
-        self.record.sent = Some(record);
-        self.record.needs_repair = false;
-        self.record.written = Some(member.now);
-        self.record.due = member.now + self.record_pause(member);
-        self.heartbeat_written = member.now;
-        if !self.has_markers(member) {
-            self.client_writes = folder.last_upload.map_or(0, |upload| upload.client_writes);
-        }
-        // Readers list the markers from the record's upload on. The name that follows another
-        // leader's upload is that leader's.
-        let is_own = folder.last_upload == self.own_upload;
-        self.next_marker = is_own.then_some(MarkerName::after(folder.last_upload));
     }
 
     /// R2 and GCS accept one write to a name per second (RECORD-1).
@@ -296,6 +313,12 @@ impl Heartbeat {
 }
 
 impl RecordState {
+    /// Whether the process has failed to write the first record of its timeline.
+    fn is_first_pending(&self) -> bool {
+        let was_first = self.sent.as_ref().is_some_and(|sent| !sent.is_overwrite());
+        self.stored.is_none() && was_first && self.failures.count > 0
+    }
+
     /// Whether the store has accepted the record, but no overwrite of it.
     fn may_be_write_once(&self) -> bool {
         self.stored.as_ref().is_some_and(|record| !record.is_overwrite())
@@ -303,18 +326,13 @@ impl RecordState {
 }
 
 impl Failures {
-    /// Takes the outcome of a write, and returns whether it has succeeded.
-    fn note(&mut self, response: StoreResult, object: &str) -> bool {
-        let Err(error) = response else {
-            self.count = 0;
-            return true;
-        };
+    /// Logs only the first one. `object` describes what could not be written.
+    fn add(&mut self, object: &str, error: &BackupError) {
         if self.count == 0 {
             tracing::warn!(%error, "cannot write {object} of the backup");
         }
         self.count = self.count.saturating_add(1);
         self.last_error = error.to_string();
-        false
     }
 
     fn lasting_error(&self) -> Option<String> {

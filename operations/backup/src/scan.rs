@@ -30,8 +30,11 @@ const MAX_ROUTINE_FOLDERS: usize = 32;
 /// One pass over a location.
 #[derive(Default)]
 pub(crate) struct Scan {
-    /// The timeline that matters most. Once the folders are listed, `None` if it has none.
+    /// The timeline that matters most. Once the folders are listed, `None` if it has none, unless
+    /// it is admitted.
     own_id: Option<TimelineId>,
+    /// The cluster needs no other folder even before its own exists, as after a branch.
+    is_admitted: bool,
     /// In a member's routine scan: the index up to which it has its own log. No log is then listed
     /// further back than needed to find its end.
     applied_index: Option<u64>,
@@ -44,12 +47,13 @@ pub(crate) struct Scan {
 }
 
 impl Scan {
-    /// The scan of a running leader.
-    pub(crate) fn routine(member: &MemberView) -> Self {
+    /// The scan of a running leader. It `is_admitted` if it already uses the location.
+    pub(crate) fn of_leader(member: &MemberView, is_admitted: bool) -> Self {
         let timeline = member.ancestry.timeline.as_ref();
         let replaced = timeline.iter().flat_map(|timeline| &timeline.replaced);
         Self {
             own_id: timeline.map(|timeline| timeline.id),
+            is_admitted,
             applied_index: Some(member.applied.index),
             max_other_folders: Some(MAX_ROUTINE_FOLDERS),
             replaced: replaced.map(|replaced| replaced.id).collect(),
@@ -59,7 +63,7 @@ impl Scan {
 
     /// A follower needs only the folder of its cluster.
     pub(crate) fn of_follower(member: &MemberView) -> Self {
-        Self { max_other_folders: Some(0), ..Self::routine(member) }
+        Self { max_other_folders: Some(0), ..Self::of_leader(member, false) }
     }
 
     /// # Errors
@@ -99,7 +103,7 @@ impl Scan {
     }
 
     fn choose_folders(&mut self, ids: &mut Vec<TimelineId>) {
-        self.own_id.take_if(|id| !ids.contains(id));
+        self.own_id.take_if(|id| !self.is_admitted && !ids.contains(id));
         if let Some(own_id) = self.own_id
             && let Some(max_other_folders) = self.max_other_folders
         {
@@ -138,7 +142,7 @@ impl Scan {
         }
         let mut folder = Folder { timeline: Timeline::new(id), ..Folder::default() };
         self.read_folder(store, &mut folder).await?;
-        if folder.is_empty() {
+        if folder.is_empty() && !self.is_admitted {
             return Err(listing_error);
         }
         let failure = ReadFailure::of(&listing_error);
@@ -162,7 +166,7 @@ impl Scan {
             return Ok(false);
         }
         let copy_index = copy_index?;
-        // Only a new leader needs the markers of a running cluster, and it reads them itself.
+        // A member needs only the markers of its own folder, and its leader reads those itself.
         if self.applied_index.is_none() {
             let markers =
                 EndMarkers::read(&mut InFolder(store, id), folder.last_upload, copy_index).await?;

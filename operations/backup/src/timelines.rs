@@ -209,6 +209,13 @@ impl Folder {
         format!("{}, up to {}{damage}", self.id(), self.verified)
     }
 
+    /// Whether a cluster has provably written to it. Anybody can write mere names.
+    fn shows_cluster(&self) -> bool {
+        let has_objects =
+            self.record.is_some() || self.verified.index > 0 || self.key_error.is_some();
+        has_objects && self.read_failure.is_none()
+    }
+
     pub(crate) fn add_end_markers(&mut self, markers: EndMarkers) {
         self.record_damage = self.record_damage.take().or(markers.damage);
         let Some(upload) = markers.last_upload else { return };
@@ -466,13 +473,9 @@ impl Timelines {
     /// Says why a restore would not take a cluster's timeline.
     pub(crate) fn describe_rival(&self, timeline: &Timeline) -> Option<String> {
         let mut rivals = self.open();
-        // Its own folder may have lost its record, and a folder of mere names is no cluster's.
+        // Its own folder may have lost its record.
         rivals.retain(|other| other.id() != timeline.id && !other.is_closed_by(timeline));
-        rivals.retain(|other| {
-            other.record.is_some() || other.verified.index > 0 || other.key_error.is_some()
-        });
-        rivals.retain(|other| other.read_failure.is_none());
-        let other = rivals.last()?;
+        let other = rivals.into_iter().rfind(|other| other.shows_cluster())?;
         let relation = match timeline.relation(&other.timeline) {
             Relation::ReplacedBy => {
                 "which a restore or a rescue has created to replace this cluster"

@@ -48,8 +48,8 @@ pub(crate) struct Uploader {
     /// The log index up to which this process has called that folder restorable; 0 for none.
     promised_index: u64,
     window: RestoreWindow,
-    /// This process has written to the location.
-    has_uploaded: bool,
+    /// This process has written to the location, or has branched from a timeline there.
+    is_admitted: bool,
     /// Describes an open timeline of the location that is not this cluster's.
     pub(crate) other_timeline: Option<String>,
     /// Describes an invalid object that the last check has skipped.
@@ -173,7 +173,7 @@ impl Uploader {
         // Nothing that this process knows of the old folder holds for the new one.
         *self = Self {
             timeline: member.ancestry.timeline.clone().ok_or(BackupError::NotLeader)?,
-            has_uploaded: self.has_uploaded,
+            is_admitted: self.is_admitted,
             ..Self::new(self.config)
         };
         Ok(true)
@@ -186,7 +186,7 @@ impl Uploader {
         session: &mut Session<impl Host>,
         began: Duration,
     ) -> Result<Option<u64>, BackupError> {
-        let timelines = Scan::routine(&session.member).run(session).await?;
+        let timelines = Scan::of_leader(&session.member, self.is_admitted).run(session).await?;
         let lacks_record = !self.check_location(session, &timelines).await?;
         let recorded = self.last_upload;
         let uploaded_index = recorded.map_or(0, |upload| upload.point.index);
@@ -246,6 +246,7 @@ impl Uploader {
         );
         let change = MemberChange::Branch { parent, id, revision: point.revision, client_writes };
         session.call(async |host| host.branch(change).await).await?;
+        self.is_admitted = true;
         if self.has_left_timeline(&session.member) { Ok(()) } else { Err(BackupError::NotLeader) }
     }
 
@@ -281,7 +282,7 @@ impl Uploader {
         }
         let folder = self.folder_state();
         self.heartbeat.after_upload(session, folder).await;
-        self.has_uploaded = true;
+        self.is_admitted = true;
         self.seen_timeline = Some(self.timeline.id);
         if session.member.role == MemberRole::Leader {
             self.heartbeat.confirm(Some(upload.end));
@@ -321,7 +322,7 @@ impl Uploader {
     ) -> Result<bool, BackupError> {
         self.other_timeline = None;
         self.invalid_object = timelines.describe_invalid();
-        let is_allowed = self.has_uploaded || self.config.may_share_location;
+        let is_allowed = self.is_admitted || self.config.may_share_location;
         timelines.check_access(&self.timeline, is_allowed)?;
         self.other_timeline = timelines.describe_rival(&self.timeline);
         let id = self.timeline.id;
@@ -353,19 +354,22 @@ impl Uploader {
         Ok(true)
     }
 
-    /// Notes the last upload that the record of the cluster's folder names. A leader without a
-    /// position reads the end markers, too: they may be another leader's.
+    /// Notes the last upload that the record and the end markers of the cluster's folder name, and
+    /// a marker that a restore could not read.
     async fn note_recorded_end(
         &mut self,
         session: &mut Session<impl Host>,
         folder: &Folder,
     ) -> Result<(), BackupError> {
-        let mut upload = folder.record.as_ref().and_then(|record| record.last_upload);
-        if self.position.is_none() {
-            let copy_index = folder.tail.copies.last().map_or(0, |copy| copy.point.index);
-            let store = &mut InFolder(session, folder.id());
-            upload = EndMarkers::read(store, upload, copy_index).await?.last_upload.or(upload);
+        let recorded = folder.record.as_ref().and_then(|record| record.last_upload);
+        let copy_index = folder.tail.copies.last().map_or(0, |copy| copy.point.index);
+        let store = &mut InFolder(session, folder.id());
+        let markers = EndMarkers::read(store, recorded, copy_index).await?;
+        if let Some(damage) = markers.damage {
+            let id = folder.id();
+            self.invalid_object = Some(format!("in timeline {id}, {damage}"));
         }
+        let upload = markers.last_upload.or(recorded);
         if let Some(upload) = upload {
             self.heartbeat.note_recorded_end(upload);
         }

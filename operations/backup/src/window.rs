@@ -56,7 +56,7 @@ impl RestoreWindow {
 
     /// Whether the next leader would miss a loss if it had only the `recorded` window. An oldest
     /// copy that has expired since is harmless.
-    pub(crate) fn has_news(&self, recorded: &Self) -> bool {
+    pub(crate) fn has_unrecorded_change(&self, recorded: &Self) -> bool {
         self.loss != recorded.loss || (recorded.oldest_copy == 0 && self.oldest_copy > 0)
     }
 

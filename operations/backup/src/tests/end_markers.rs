@@ -55,7 +55,7 @@ impl Cluster {
     }
 }
 
-/// BACKUP-3, RECORD-2
+/// The end markers alone show the end (BACKUP-3, RECORD-2).
 #[test]
 fn a_restore_notices_each_missing_upload_although_the_record_stays() {
     for writes in 1..=3 {
@@ -86,7 +86,7 @@ fn end_markers_wait_for_the_data_format() {
     cluster.assert_missing_end_is_noticed();
 }
 
-/// BACKUP-3
+/// An unreadable marker may name a later upload (BACKUP-3).
 #[test]
 fn a_damaged_last_marker_hides_the_end_until_the_next_write() {
     let mut cluster = Cluster::new(END_MARKER_FORMAT, Refusal::Nothing);
@@ -103,7 +103,7 @@ fn a_damaged_last_marker_hides_the_end_until_the_next_write() {
     assert_eq!(cluster.source.revision_at(Latest), Some(33));
 }
 
-/// RECORD-3, FOLDER-4
+/// Its leader reports no error (RECORD-3), and founders see it run (FOLDER-4).
 #[test]
 fn a_store_that_forbids_overwrites_has_a_complete_backup() {
     let mut cluster = Cluster::new(END_MARKER_FORMAT, Refusal::Overwrites);
@@ -115,7 +115,7 @@ fn a_store_that_forbids_overwrites_has_a_complete_backup() {
     cluster.assert_missing_end_is_noticed();
 }
 
-/// RECORD-3
+/// The uploads continue meanwhile (RECORD-3).
 #[test]
 fn a_leader_reports_a_record_or_marker_that_the_store_begins_to_refuse() {
     for (format, refusal, object) in [
@@ -135,7 +135,7 @@ fn a_leader_reports_a_record_or_marker_that_the_store_begins_to_refuse() {
     }
 }
 
-/// RECORD-3
+/// A missing record is never the policy of a store (RECORD-3).
 #[test]
 fn a_leader_reports_a_record_that_it_cannot_create() {
     let mut cluster = Cluster::new(END_MARKER_FORMAT, Refusal::Names("/record"));
@@ -151,6 +151,38 @@ fn the_record_is_the_heartbeat_of_a_leader_that_uploads_nothing() {
     let record = cluster.record();
     assert_eq!(cluster.leader.round_after(10, &cluster.source, &mut Timeline::new(FIRST)), "");
     assert_ne!(cluster.record(), record);
+}
+
+/// Otherwise a reader with incomplete listings would stop at the missing name (BACKUP-3).
+#[test]
+fn the_record_restarts_the_chain_after_a_failed_marker() {
+    let mut cluster = Cluster::new(END_MARKER_FORMAT, Refusal::Nothing);
+    assert_eq!(cluster.write(), "");
+    cluster.leader.refusal = Refusal::Names("/ends/");
+    assert_eq!(cluster.write(), "");
+    cluster.leader.refusal = Refusal::Nothing;
+    assert_eq!(cluster.write(), "");
+    let record = Record::decode(cluster.record()).unwrap();
+    assert_eq!(record.last_upload.unwrap().point.revision, 33);
+}
+
+#[test]
+fn a_leader_reports_a_marker_that_would_fail_a_restore() {
+    let mut cluster = Cluster::new(END_MARKER_FORMAT, Refusal::Nothing);
+    assert_eq!(cluster.write(), "");
+    let name = object::name(object::ENDS, &[999_999, 1]);
+    cluster.source.repository.put(&name, Vec::new()).unwrap();
+    assert_eq!(cluster.write_for_minutes(), "");
+    let finding = cluster.leader.writer.progress().invalid_object.clone().unwrap();
+    assert!(finding.contains(&name), "{finding}");
+}
+
+#[test]
+fn a_late_first_record_is_not_taken_for_an_overwrite() {
+    let mut cluster = Cluster::new(END_MARKER_FORMAT, Refusal::Names("/record"));
+    cluster.write();
+    cluster.leader.refusal = Refusal::Overwrites;
+    assert_eq!(cluster.write_for_minutes(), "");
 }
 
 #[test]

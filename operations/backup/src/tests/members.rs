@@ -190,6 +190,20 @@ fn only_a_leader_that_can_commit_branches_and_it_does_so_after_the_last_common_u
     assert!(finding.ends_with("own restore points up to revision 5"), "{finding}");
 }
 
+/// The new timeline has no folder yet, but its cluster has used the location (BACKUP-17).
+#[test]
+fn an_object_of_a_newer_version_does_not_stop_a_branch() {
+    let mut source = one_write();
+    source.write_up_to(9, 0);
+    assert_eq!(leader().round(&source, &mut cluster(1)), "");
+    let record = prefix_of(cluster(2).id) + "record";
+    source.store.0.borrow_mut().insert(record, Err(|name| BackupError::Newer(name.into())));
+    let rolled_back = Source { store: source.store.clone(), ..one_write() };
+    let mut owner = cluster(1);
+    assert_eq!(leader().with_object_store().round(&rolled_back, &mut owner), "");
+    assert_ne!(owner.id, cluster(1).id);
+}
+
 /// BACKUP-11
 #[test]
 fn a_name_beyond_the_log_causes_no_branch() {

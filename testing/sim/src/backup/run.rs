@@ -243,7 +243,7 @@ impl BackupWorld {
         let cluster = self.owner().expect("it has caught up");
         let leader = self.histories[cluster].leader;
         self.plan.is_lossless = false;
-        // A write of an end marker that has failed breaks the chain of their names.
+        // A record that has arrived late may have cut the chain of end markers, up to the next one.
         self.write_marker(cluster);
         self.catch_up();
         let last_end_marker = self.end_markers().pop();
