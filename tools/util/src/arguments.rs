@@ -309,10 +309,10 @@ pub struct RestoreBackup {
     /// Keep this cluster's users, roles and passwords, as in a refresh of staging.
     ///
     /// Authentication stays enabled or disabled, too. This needs the plan of a whole cluster.
-    #[arg(long, conflicts_with_all = ["restore_auth", "without_auth", "list"])]
+    #[arg(long, hide_short_help = true, conflicts_with_all = ["restore_auth", "without_auth", "list"])]
     pub keep_auth: bool,
     /// Restore the source's users, roles and passwords, although it may be another cluster's.
-    #[arg(long, conflicts_with = "without_auth")]
+    #[arg(long, hide_short_help = true, conflicts_with = "without_auth")]
     pub restore_auth: bool,
     /// The new member.
     #[command(flatten)]

@@ -29,7 +29,7 @@ pub(crate) struct Interaction {
     /// The output format. JSON never asks.
     ///
     /// A restore into a new directory has no plan, so it acts at once in either format.
-    #[arg(short, long, value_enum, default_value_t, ignore_case = true)]
+    #[arg(short, long, value_enum, default_value_t, ignore_case = true, hide_short_help = true)]
     write_out: Format,
     /// List every change in the plan, and the last log entry and Raft term of each source.
     #[arg(long, hide_short_help = true)]
