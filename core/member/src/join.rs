@@ -38,7 +38,8 @@
 //! JOIN-6: founders restore a backup only if that was allowed, and no cluster writes to it.
 //! JOIN-7: while a quorum of disks survives, the cluster returns to its size without an operator.
 //! JOIN-8: a server replaces a member only if the process that applies responds at the server's
-//!     peer URLs. It takes no free slot while another server of its name responds there.
+//!     peer URLs. So does a voter that joins a restored or rescued cluster. No server takes a free
+//!     slot while another one of its name responds there.
 //!
 //! `consensus::membership` shrinks a cluster, and `consensus::stop` delays a stop. Source:
 //! docs/decisions/016-join.md.

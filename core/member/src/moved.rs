@@ -21,12 +21,12 @@ use crate::values::DiskValues;
 #[derive(Clone, Debug, Default)]
 pub struct MovedWrites {
     /// One for each checkpoint, unless neither it nor the log after it has a client's write.
-    logs: Vec<Log>,
+    logs: Vec<CheckpointWrites>,
 }
 
 /// A checkpoint, and the entries after it up to the last one that may be a client's write.
 #[derive(Clone, Debug)]
-struct Log {
+struct CheckpointWrites {
     past: Ancestry,
     /// Writes follow the checkpoint, which [`Ancestry::client_writes`] does not count.
     has_uncounted_writes: bool,
@@ -73,19 +73,21 @@ impl MovedWrites {
         self.logs.is_empty()
     }
 
-    /// Whether they may be in the log of this timeline.
+    /// Whether the writes may be in the log of this timeline.
     pub fn may_be_in(&self, timeline: &Timeline) -> bool {
         let start = Ancestry { timeline: Some(timeline.clone()), ..Ancestry::default() };
         self.logs.iter().all(|log| log.past.compare(&start) != Comparison::Separate)
     }
 
-    /// Whether `kept` is proven to have all of them (MOVED-1). Its count of writes may be too low.
-    pub fn are_in(&self, kept: &Ancestry) -> bool {
-        self.logs.iter().all(|log| match log.past.compare(kept) {
+    /// Whether `past` is proven to have all the writes (MOVED-1).
+    ///
+    /// Its count of writes may be too low.
+    pub fn are_in(&self, past: &Ancestry) -> bool {
+        self.logs.iter().all(|log| match log.past.compare(past) {
             Comparison::Equal | Comparison::Prefix => true,
             // The checkpoint may end with commands that are no client's.
             Comparison::Extends => {
-                !log.has_uncounted_writes && log.past.client_writes <= kept.client_writes
+                !log.has_uncounted_writes && log.past.client_writes <= past.client_writes
             }
             Comparison::DivergesAt(_) | Comparison::Separate | Comparison::Unknown => false,
         })
@@ -113,12 +115,12 @@ fn read_log<D: Disk>(
     disk: &D,
     remains: &Remains,
     state: &StateMachine,
-) -> Result<Option<Log>, UnreadableDirectory> {
+) -> Result<Option<CheckpointWrites>, UnreadableDirectory> {
     let values = DiskValues(disk.clone());
     let mut past = state.ancestry().clone();
     let mut log = None;
     if !state.store().is_unused() || past.client_writes > 0 {
-        log = Some(Log { past: past.clone(), has_uncounted_writes: false });
+        log = Some(CheckpointWrites { past: past.clone(), has_uncounted_writes: false });
     }
     let (first, _) = state.applied();
     let entries = remains.runs.iter().flat_map(|run| &run.entries);
@@ -133,7 +135,7 @@ fn read_log<D: Disk>(
         let data = Bytes::from(data.map_err(|_| UnreadableDirectory::Damaged)?.into_owned());
         extend_past(&mut past, index, term, &data);
         if may_be_write(&data) {
-            log = Some(Log { past: past.clone(), has_uncounted_writes: true });
+            log = Some(CheckpointWrites { past: past.clone(), has_uncounted_writes: true });
         }
     }
     Ok(log)

@@ -82,7 +82,7 @@ impl Contacts {
         self.logged_namesakes.is_new(namesake.clone(), LOG_INTERVAL, now)
     }
 
-    /// Omits those whose name has changed hands: another member may have admitted them.
+    /// Omits those whose name belongs to another member id by now: they may have been admitted.
     pub(crate) fn namesakes(&mut self, now: Instant, members: &[MemberInfo]) -> Vec<Namesake> {
         self.expire(now);
         let mut namesakes = Vec::new();

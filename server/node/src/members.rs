@@ -122,7 +122,7 @@ impl Members {
             return Verdict::Refused(error.to_string());
         }
         let mut responder = None;
-        let mut replaced = None;
+        let mut namesake_id = None;
         let verdict = loop {
             let step = self
                 .admission
@@ -131,7 +131,7 @@ impl Members {
                 ApplicationStep::Respond(verdict) => break with_command(verdict, application),
                 ApplicationStep::Probe { namesake } => {
                     responder = Some(self.probe(application).await);
-                    replaced = namesake;
+                    namesake_id = namesake;
                 }
                 ApplicationStep::Propose(operation) => {
                     if let Err(refusal) = self.propose_join(application, *operation).await {
@@ -144,8 +144,8 @@ impl Members {
             if !application.is_replica {
                 self.inspector.contacts.lock().note_applicant(Instant::now(), &application.name);
             }
-            if replaced.is_some() || responder == Some(Responder::Namesake) {
-                self.report_namesake(application, replaced, responder, reason);
+            if namesake_id.is_some() || responder == Some(Responder::Namesake) {
+                self.report_namesake(application, namesake_id, responder, reason);
             }
         }
         verdict
@@ -181,13 +181,13 @@ impl Members {
     fn report_namesake(
         &self,
         application: &Application,
-        replaced: Option<u64>,
+        namesake_id: Option<u64>,
         responder: Option<Responder>,
         reason: &str,
     ) {
         let namesake = Namesake {
             name: application.name.clone(),
-            member_id: replaced.unwrap_or(0),
+            member_id: namesake_id.unwrap_or(0),
             source_address: source_address().map_or_default(|address| address.to_string()),
             peer_urls: application.peer_urls.clone(),
             responds_at_peer_urls: responder == Some(Responder::Applicant),

@@ -25,12 +25,12 @@ const CACHE_TTL: Duration = Duration::from_hours(1);
 
 /// The checks of one member.
 #[derive(Default)]
-pub(crate) struct MovedCheck(Mutex<Progress>);
+pub(crate) struct MovedCheck(Mutex<CheckState>);
 
 type Results = BTreeMap<PathBuf, Result<Proof, Doubt>>;
 
 #[derive(Default)]
-struct Progress {
+struct CheckState {
     /// Empty while the thread has it.
     cache: Cache,
     is_running: bool,
@@ -94,7 +94,7 @@ impl MovedCheck {
         let thread = spawn_thread("check-moved", move |thread| {
             let results = cache.check_all(&base, thread);
             let finished_at = Some(Instant::now());
-            *check.0.lock() = Progress { cache, is_running: false, results, finished_at };
+            *check.0.lock() = CheckState { cache, is_running: false, results, finished_at };
         });
         progress.is_running = thread.is_ok();
     }

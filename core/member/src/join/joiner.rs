@@ -122,7 +122,7 @@ pub struct Joiner {
     token: u64,
     /// The source of new tokens.
     seed: u64,
-    /// That of its last application.
+    /// The nonce of its last application (JOIN-8).
     nonce: u64,
     /// Peer URLs of the servers that it has met, and when.
     met: BTreeMap<String, Monotonic>,

@@ -160,7 +160,16 @@ pub fn consider(
     }
     // Checked here, too, so that a server that waits for days does not fill the log.
     let advice = match membership.check_join(name, *is_replica) {
-        Ok(namesake) => return check_address(application, namesake, responder),
+        Ok(namesake) => {
+            // After a restore or a rescue, each server replaces a member of the old cluster.
+            let timeline = view.state_machine.ancestry().timeline.as_ref();
+            let is_restored = timeline.is_some_and(|timeline| timeline.first_revision > 0);
+            let must_respond = namesake.is_some() || is_restored && !*is_replica;
+            return match responder {
+                Some(responder) => check_address(application, responder, must_respond),
+                None => ApplicationStep::Probe { namesake },
+            };
+        }
         Err(refusal @ Refusal::NameRemoved) => {
             return Respond(Verdict::Removed(format!(
                 "{refusal}. To add it again, raise the size with `quoratectl cluster resize`"
@@ -183,12 +192,9 @@ pub fn consider(
 /// JOIN-8: a clone has its original's settings, so it advertises an address that it does not have.
 fn check_address(
     application: &Application,
-    namesake: Option<u64>,
-    responder: Option<Responder>,
+    mut responder: Responder,
+    must_respond: bool,
 ) -> ApplicationStep {
-    let Some(mut responder) = responder else {
-        return ApplicationStep::Probe { namesake };
-    };
     if planted!(CloneReplacesMember) {
         responder = Responder::Applicant;
     }
@@ -200,9 +206,9 @@ fn check_address(
             format!("another server named {name} responds at this server's peer URL {urls}")
         }
         // A server that replaces nobody need not be reachable, because it dials the members.
-        Responder::Nobody if namesake.is_some() => format!(
-            "it would replace the member {name}, but does not respond at its peer URL {urls}"
-        ),
+        Responder::Nobody if must_respond => {
+            format!("it does not respond at its peer URL {urls}, so it may be a clone of {name}")
+        }
         Responder::Nobody | Responder::Applicant => {
             let change = MemberChange::Join { is_replica: application.is_replica, name, peer_urls };
             let operation = Operation::Member { id: application.token, change };
@@ -211,7 +217,8 @@ fn check_address(
     };
     ApplicationStep::Respond(Verdict::Refused(format!(
         "{cause}. If this machine is a clone, stop this server. Otherwise check DNS, the firewall \
-         and --initial-advertise-peer-urls"
+         and --initial-advertise-peer-urls. If the members can never connect to it, remove the \
+         old member, if any, and add this server with `quoratectl member add`"
     )))
 }
 
