@@ -136,3 +136,11 @@ pub struct MemberView {
     /// The positions of the applied entries in its write-ahead log.
     pub backlog: Arc<Backlog>,
 }
+
+impl MemberView {
+    /// Whether the leader may use the location with this hash. During a rolling restart, it may
+    /// have another one. An earlier build does not say which.
+    pub(crate) fn has_leaders_location(&self, location_hash: u64) -> bool {
+        self.peers.leader_location.is_none_or(|hash| hash == location_hash)
+    }
+}

@@ -19,8 +19,7 @@ impl LocationUse {
         if seen.is_some() && seen == timeline {
             return Self::Used(seen);
         }
-        // The leader may still use the previous location. An earlier build does not say which.
-        let is_leaders = member.peers.leader_location.is_none_or(|hash| hash == location);
+        let is_leaders = member.has_leaders_location(location);
         if member.location_use == Self::None && member.backed_up > 0 && is_leaders {
             return Self::Used(None);
         }

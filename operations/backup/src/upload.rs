@@ -132,13 +132,16 @@ impl Uploader {
     pub(crate) fn can_help_leader(&self, member: &MemberView) -> bool {
         let Some(index) = member.peers.upload_request else { return false };
         let is_done = self.last_upload.is_some_and(|upload| upload.point.index > index);
-        member.role == MemberRole::Follower && !is_done && member.backlog.get(index).is_some()
+        member.role == MemberRole::Follower
+            && member.has_leaders_location(self.config.location_hash)
+            && member.backlog.get(index).is_some()
+            && !is_done
     }
 
     /// Shows that the cluster still runs, while it waits for an upload (FOLDER-4).
     pub(crate) async fn write_heartbeat(&mut self, session: &mut Session<impl Host>) {
         let folder = self.folder_state();
-        self.heartbeat.before_chunk(session, folder).await;
+        self.heartbeat.after_upload(session, folder).await;
     }
 
     /// Whether the next upload must wait for a check.

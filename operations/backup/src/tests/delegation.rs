@@ -50,8 +50,28 @@ fn a_leader_leaves_a_gap_after_it_has_asked_each_voter() {
     assert_eq!(source.catalog().last_index(), source.now().index);
 }
 
+/// FOLDER-4: the election has already used a part of the quiet period.
 #[test]
-fn a_follower_with_another_location_begins_no_backup_there() {
+fn a_leader_shows_at_once_that_it_runs_while_it_waits() {
+    let (source, mut process) = new_leader();
+    source.location.announce(7, Timeline::new(FIRST)).unwrap();
+    let survey = source.location.survey().unwrap();
+    process.round(&source, &mut Timeline::new(FIRST));
+    assert_eq!(attempt(&process), Some(0));
+    assert_ne!(source.location.survey().unwrap(), survey);
+}
+
+#[test]
+fn a_follower_ignores_a_request_for_another_location() {
+    let (source, _) = new_leader();
+    let mut follower = asked_follower(source.uploaded);
+    follower.peers.leader_location = Some(WriterConfig::default().location_hash + 1);
+    follower.round(&source, &mut Timeline::new(FIRST));
+    assert_eq!(source.catalog().last_index(), source.uploaded);
+}
+
+#[test]
+fn a_follower_begins_no_backup_in_an_empty_location() {
     let source = one_write();
     asked_follower(2).round(&source, &mut Timeline::new(FIRST));
     assert!(source.store.0.borrow().is_empty());

@@ -16,6 +16,7 @@ fn member(role: MemberRole) -> Process {
     process
 }
 
+/// Most of them are the leader's quick checks (BACKUP-21).
 #[test]
 fn three_busy_members_send_fewer_than_four_listings_per_minute() {
     let mut source = Source::filled();
