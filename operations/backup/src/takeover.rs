@@ -39,8 +39,8 @@ pub(crate) struct TakeoverCheck {
     next_probe: Duration,
     /// The record of the cluster's folder at the last scan.
     record: Option<Record>,
-    /// The name of a probe that it could not delete.
-    leftover_probe: Option<String>,
+    /// The last check has failed to delete the probe, so the next one only repeats that.
+    must_delete_probe: bool,
     /// Since when the cluster has had a leader whose uploads the scans have not found.
     unseen_since: Option<Duration>,
     /// The store has failed the last check.
@@ -143,15 +143,14 @@ impl TakeoverCheck {
         Ok(true)
     }
 
-    /// Writes and deletes an object with a new name (RECORD-1).
+    /// Writes and deletes an object whose name only this process uses (RECORD-1).
     async fn probe(
         &mut self,
         store: &mut WhileFollowing<'_, impl Host>,
         id: TimelineId,
     ) -> Result<(), BackupError> {
-        let number = self.config.seed.wrapping_add(store.0.member.now.as_micros() as u64);
-        let name = self.leftover_probe.clone().unwrap_or(format!("probe-{number}"));
-        if self.leftover_probe.is_none() {
+        let name = format!("probe-{}", self.config.seed);
+        if !self.must_delete_probe {
             execute_in(store, id, Request::put(&name, Vec::new())).await?;
         }
         if !self.config.is_directory {
@@ -159,14 +158,10 @@ impl TakeoverCheck {
             let pause = self.config.upload_interval;
             store.0.call(async |host| host.sleep(pause).await).await;
         }
-        let deletion = execute_in(store, id, Request::Delete(vec![name.clone()])).await;
+        let deletion = execute_in(store, id, Request::Delete(vec![name])).await;
         // Without a retention period, a leader needs no permission to delete.
-        if deletion.is_err() && self.config.retention.is_some() {
-            self.leftover_probe = Some(name);
-            return deletion.map(drop);
-        }
-        self.leftover_probe = None;
-        Ok(())
+        self.must_delete_probe = deletion.is_err() && self.config.retention.is_some();
+        if self.must_delete_probe { deletion.map(drop) } else { Ok(()) }
     }
 
     /// The cluster's timeline, if the scan shows that its leader writes to this location.
