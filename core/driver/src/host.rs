@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_log::{DiskError, ReserveState};
 use quorate_member::{
-    Checkpoint, Committed, EarlyCompaction, Effect, Halt, Input, KindSizes, Member, MemoryUse,
-    NotDone, Now, Persisted, Purged, Quarantine, ReadId, Resources, Space, StateMachine,
+    BackupNotice, Checkpoint, Committed, EarlyCompaction, Effect, Halt, Input, KindSizes, Member,
+    MemoryUse, NotDone, Now, Persisted, Purged, Quarantine, ReadId, Resources, Space, StateMachine,
 };
 use quorate_store::command::Proposal;
 use quorate_store::{Operation, ValueAt};
@@ -65,7 +65,7 @@ pub trait Host: Shared {
     fn backlog_start(&self) -> u64;
 
     /// See [`quorate_member::Conditions::backup_notice`].
-    fn backup_notice(&self) -> quorate_member::BackupNotice;
+    fn backup_notice(&self) -> BackupNotice;
 
     /// The length of a segment's file, in bytes; 0 if there is none.
     fn segment_bytes(&self, segment: u32) -> u64;

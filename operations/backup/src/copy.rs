@@ -125,17 +125,13 @@ impl Repository {
 
     /// The oldest revision in the history of a copy. The frame after its head has that.
     pub(crate) fn oldest_revision(&self, copy: &FullCopy) -> Result<Revision, BackupError> {
-        let invalid = |error: DecodeError| BackupError::corrupt(&copy.name(), error);
         let mut part = Read::new(self.get(&copy.part_name(0))?);
-        let head = part.bytes().map_err(invalid)?;
-        let mut state = Receiving::begin(head).map_err(invalid)?.with_loader(Loader::digest_only());
+        let head = part.bytes().map_err(|error| BackupError::corrupt(&copy.name(), error))?;
         if part.is_empty() {
             part = Read::new(self.get(&copy.part_name(1))?);
         }
-        let frame = part.bytes().map_err(invalid)?;
-        let (values, _) = Receiving::values(&frame).map_err(invalid)?;
-        state.take(frame, &vec![NOWHERE; values.len()]).map_err(invalid)?;
-        state.oldest_revision().ok_or(DecodeError::Truncated).map_err(invalid)
+        let oldest = part.bytes().and_then(|frame| oldest_revision_in(head, frame));
+        oldest.map_err(|error| BackupError::corrupt(&copy.name(), error))
     }
 
     /// Rebuilds the state of a copy, and compares its digest.
@@ -193,6 +189,13 @@ fn read_copy(
     let state_machine = loaded.map_err(|error| BackupError::corrupt(&name, error))?;
     check_digest(&state_machine, digest, &name)?;
     Ok(state_machine)
+}
+
+fn oldest_revision_in(head: Bytes, first_frame: Bytes) -> Result<Revision, DecodeError> {
+    let mut state = Receiving::begin(head)?.with_loader(Loader::digest_only());
+    let (values, _) = Receiving::values(&first_frame)?;
+    state.take(first_frame, &vec![NOWHERE; values.len()])?;
+    state.oldest_revision().ok_or(DecodeError::Truncated)
 }
 
 /// The cluster time of the last entry in a copy, from its first part.

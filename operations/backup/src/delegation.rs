@@ -44,7 +44,10 @@ impl Delegation {
         let mut request = UploadRequest { index, attempt: 0 };
         if let Some(previous) = self.request {
             let is_late = member.now - self.since >= config.upload_interval * ATTEMPT_ROUNDS;
-            request.attempt = previous.attempt + usize::from(previous.index == index && is_late);
+            request.attempt = previous.attempt;
+            if previous.index == index && is_late {
+                request.attempt += 1;
+            }
         }
         if self.request != Some(request) {
             self.since = member.now;

@@ -42,7 +42,7 @@ pub trait Host: AsyncStore {
     /// Proposes an empty command, and waits until it is applied. Fails within a few seconds.
     async fn commit_empty(&mut self) -> Result<(), BackupError>;
 
-    /// Lets this time pass. Events wait meanwhile.
+    /// Sleeps. Events are queued meanwhile.
     async fn sleep(&mut self, duration: Duration);
 
     /// Calls [`crate::KeyFile::check_unchanged`], if there is a key.
@@ -125,7 +125,7 @@ pub struct MemberView {
     pub format: u8,
     /// The id of its cluster.
     pub cluster_id: u64,
-    /// That of the applied state.
+    /// The ancestry of the applied state.
     pub ancestry: Ancestry,
     /// What it has recorded about the location.
     pub location_use: LocationUse,

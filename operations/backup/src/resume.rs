@@ -32,6 +32,9 @@ use crate::session::Session;
 /// The most chunks beyond the member's log that a comparison reads. Any valid one is a fork.
 const MAX_LATER_CHUNKS: usize = 16;
 
+/// The index of a fork that no chunk shows, so that it excludes none from the common past.
+const UNKNOWN_FORK_INDEX: u64 = u64::MAX;
+
 /// The end of a folder.
 pub(crate) struct Tail {
     /// Only the newest full copy, unless it is incomplete or unreadable, and the end of the log, at
@@ -112,7 +115,7 @@ impl<H: Host> OwnFolder<'_, H> {
         // The index at which each foreign chunk begins.
         let mut forks = Vec::new();
         if has_foreign_end(catalog, recorded, &self.session.member) {
-            forks.push(u64::MAX);
+            forks.push(UNKNOWN_FORK_INDEX);
         }
         let mut resumption = Resumption::NewLog;
         let last_entries = self.read_last_chunk(&mut catalog.log, applied_index).await?;
@@ -160,15 +163,20 @@ impl<H: Host> OwnFolder<'_, H> {
                 continue;
             };
             let member = &self.session.member;
+            if has_other_entries(&chunk, &entries, member) {
+                chunks.truncate(middle);
+                continue;
+            }
             match entries.upload_end(&chunk) {
-                _ if has_other_entries(&chunk, &entries, member) => chunks.truncate(middle),
                 Some(end) if end.compare(&member.ancestry).is_same_log() => {
                     common = Some(end);
                     chunks.drain(..=middle);
                 }
                 Some(_) => chunks.truncate(middle),
                 // It is only a part of an upload, so its neighbours decide.
-                None => drop(chunks.remove(middle)),
+                None => {
+                    chunks.remove(middle);
+                }
             }
         }
         Ok(common)

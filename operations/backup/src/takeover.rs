@@ -51,6 +51,13 @@ pub(crate) struct TakeoverCheck {
     pub(crate) seen_timeline: Option<TimelineId>,
 }
 
+/// The result of a check that has found no fault.
+enum ScanOutcome {
+    Passed,
+    /// The leader may just not have written yet.
+    LeaderNotSeen,
+}
+
 /// Fails once the member leads: a new leader does not wait for the rest of its check.
 struct WhileFollowing<'a, H>(&'a mut Session<H>);
 
@@ -98,9 +105,13 @@ impl TakeoverCheck {
     }
 
     /// Takes the result of [`Self::check_location`], and returns the pause before the next one.
-    fn note_outcome(&mut self, outcome: Result<bool, BackupError>, took: Duration) -> Duration {
+    fn note_outcome(
+        &mut self,
+        outcome: Result<ScanOutcome, BackupError>,
+        took: Duration,
+    ) -> Duration {
         match outcome {
-            Ok(true) => {
+            Ok(ScanOutcome::Passed) => {
                 self.has_store_failed = false;
                 self.error = None;
                 let has_passed_before = std::mem::replace(&mut self.has_passed, true);
@@ -109,7 +120,7 @@ impl TakeoverCheck {
                 }
                 self.config.check_pause(took).max(self.config.heartbeat_interval)
             }
-            Ok(false) => self.retry_pause(),
+            Ok(ScanOutcome::LeaderNotSeen) => self.retry_pause(),
             Err(error) => {
                 self.fail(&error);
                 self.retry_pause()
@@ -117,14 +128,13 @@ impl TakeoverCheck {
         }
     }
 
-    /// Returns false if the leader may just not have written yet.
     async fn check_location(
         &mut self,
         store: &mut WhileFollowing<'_, impl Host>,
-    ) -> Result<bool, BackupError> {
+    ) -> Result<ScanOutcome, BackupError> {
         let timelines = Scan::of_follower(&store.0.member).run(store).await?;
         if planted!(FollowerIgnoresKey) {
-            return Ok(true);
+            return Ok(ScanOutcome::Passed);
         }
         let now = store.0.member.now;
         let Some(id) = self.find_leader(&timelines, &store.0.member)? else {
@@ -132,7 +142,7 @@ impl TakeoverCheck {
             if now - since > self.config.heartbeat_interval * MISSED_HEARTBEATS {
                 return Err(BackupError::NotShared);
             }
-            return Ok(false);
+            return Ok(ScanOutcome::LeaderNotSeen);
         };
         self.unseen_since = None;
         // A store that forbids overwrites would not delete a new object either.
@@ -140,7 +150,7 @@ impl TakeoverCheck {
             self.probe(store, id).await?;
             self.next_probe = store.0.member.now + self.config.check_interval.1 * PROBE_FACTOR;
         }
-        Ok(true)
+        Ok(ScanOutcome::Passed)
     }
 
     /// Writes and deletes an object whose name only this process uses (RECORD-1).

@@ -80,6 +80,15 @@ struct UploadPosition {
     copy: Option<Point>,
 }
 
+/// The result of a check of the repository.
+pub(crate) enum CheckOutcome {
+    Passed,
+    /// An earlier leader has branched, which this member had not applied yet.
+    LeftTimeline,
+    /// The cluster must branch before this index.
+    Fork(u64),
+}
+
 impl Uploader {
     pub(crate) fn new(config: WriterConfig) -> Self {
         Self { config, heartbeat: Heartbeat::new(config), ..Self::default() }
@@ -116,10 +125,14 @@ impl Uploader {
         self.next_check = Duration::ZERO;
     }
 
-    /// Makes the next round only upload. Returns whether it can, because the position is known.
-    pub(crate) fn skip_check(&mut self) -> bool {
-        self.next_check = Duration::MAX;
+    /// Whether it knows where the log in the folder ends.
+    pub(crate) fn has_position(&self) -> bool {
         self.position.is_some()
+    }
+
+    /// Makes the next round only upload.
+    pub(crate) fn skip_check(&mut self) {
+        self.next_check = Duration::MAX;
     }
 
     /// Makes the next round start from scratch.
@@ -182,47 +195,54 @@ impl Uploader {
         Ok(true)
     }
 
-    /// Finds out where the log continues. Unless it [`Self::has_passed_check`] afterwards, the
-    /// cluster has left its timeline, or must branch before the returned index.
+    /// Finds out where the log continues.
     pub(crate) async fn check(
         &mut self,
         session: &mut Session<impl Host>,
         began: Duration,
-    ) -> Result<Option<u64>, BackupError> {
+    ) -> Result<CheckOutcome, BackupError> {
         let timelines = Scan::of_leader(&session.member, self.is_admitted).run(session).await?;
-        let lacks_record = !self.check_location(session, &timelines).await?;
+        self.check_location(session, &timelines).await?;
+        let lacks_record = timelines.get(self.timeline.id).is_none_or(|one| one.record.is_none());
         let recorded = self.last_upload;
         let uploaded_index = recorded.map_or(0, |upload| upload.point.index);
         let mut folder = self.folder(session);
         let mut tail = Tail::list(&mut folder, uploaded_index, lacks_record).await?;
-        let quick_check = QuickCheck {
-            due: Duration::ZERO,
-            folders: timelines.listed_folders,
-            from_index: tail.from_index,
-            chunks: tail.catalog.log.len(),
-        };
+        let listed_chunks = tail.catalog.log.len();
         catch_up(folder.session).await?;
         let resumption = folder.compare(&mut tail.catalog, recorded).await?;
         let member = &session.member;
-        // An earlier leader has branched, which this member had not applied yet.
         if self.has_left_timeline(member) {
-            return Ok(None);
+            return Ok(CheckOutcome::LeftTimeline);
         }
         if let Resumption::Fork(index) = resumption {
-            return Ok(Some(index));
+            return Ok(CheckOutcome::Fork(index));
         }
         let end = self.choose_start(&tail, resumption, member)?;
         self.delegation = Delegation::default();
         self.next_check = member.now + self.config.check_pause(member.now - began);
+        self.plan_quick_checks(&timelines, tail.from_index, listed_chunks, member.now);
+        self.end_check(&tail, end, lacks_record, member);
+        Ok(CheckOutcome::Passed)
+    }
+
+    /// In an object store, postpones the next check in favour of quick ones (BACKUP-21).
+    fn plan_quick_checks(
+        &mut self,
+        timelines: &Timelines,
+        from_index: u64,
+        chunks: usize,
+        now: Duration,
+    ) {
         self.quick_check = None;
         if let Some(interval) = self.config.quick_check_interval
             && timelines.transient_failure().is_none()
         {
-            self.quick_check = Some(QuickCheck { due: member.now + interval, ..quick_check });
-            self.next_check = member.now + self.config.check_interval.1;
+            let folders = timelines.listed_folders;
+            self.quick_check =
+                Some(QuickCheck { due: now + interval, folders, from_index, chunks });
+            self.next_check = now + self.config.check_interval.1;
         }
-        self.end_check(&tail, end, lacks_record, member);
-        Ok(None)
     }
 
     /// Begins a timeline after the last upload that is the cluster's own (BACKUP-11).
@@ -316,13 +336,12 @@ impl Uploader {
         self.last_upload = uploads.max_by_key(|upload| upload.point.index);
     }
 
-    /// Checks that the cluster may write to the location. Returns whether its folder has a valid
-    /// record.
+    /// Checks that the cluster may write to the location, and reads what its folder records.
     async fn check_location(
         &mut self,
         session: &mut Session<impl Host>,
         timelines: &Timelines,
-    ) -> Result<bool, BackupError> {
+    ) -> Result<(), BackupError> {
         self.other_timeline = None;
         self.invalid_object = timelines.describe_invalid();
         let is_allowed = self.is_admitted || self.config.may_share_location;
@@ -343,18 +362,19 @@ impl Uploader {
                 }
                 session.call(async |host| host.create_folder(id).await).await?;
             }
-            return Ok(false);
+            return Ok(());
         };
         if !folder.is_empty() {
             self.seen_timeline = Some(id);
         }
         self.note_recorded_end(session, folder).await?;
-        let Some(record) = record else { return Ok(false) };
         // Other leaders may have checked the folder, or deleted expired copies.
-        if self.position.is_none() {
+        if let Some(record) = record
+            && self.position.is_none()
+        {
             self.window.adopt(record.window);
         }
-        Ok(true)
+        Ok(())
     }
 
     /// Notes the last upload that the record and the end markers of the cluster's folder name, and

@@ -42,7 +42,7 @@ use crate::schedule::JobKind;
 use crate::session::Session;
 use crate::status::Confirmation;
 use crate::takeover::TakeoverCheck;
-use crate::upload::Uploader;
+use crate::upload::{CheckOutcome, Uploader};
 
 /// A lasting failure is logged at this interval.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
@@ -59,12 +59,17 @@ pub(crate) struct BackupWriter<H> {
     uploader: Uploader,
     takeover: TakeoverCheck,
     gaps: GapTracker,
-    /// Why the use of the location is not durable, and when to retry.
-    record_failure: Option<(String, Duration)>,
+    location_use_failure: Option<SaveFailure>,
     next_round: Duration,
     /// When the current failure was last logged.
     logged_at: Option<Duration>,
     is_stopping: bool,
+}
+
+/// Why the use of the location is not durable.
+struct SaveFailure {
+    error: String,
+    retry_at: Duration,
 }
 
 impl<H: Host> BackupWriter<H> {
@@ -75,7 +80,7 @@ impl<H: Host> BackupWriter<H> {
             uploader: Uploader::new(config),
             takeover: TakeoverCheck::new(config),
             gaps: GapTracker::default(),
-            record_failure: None,
+            location_use_failure: None,
             next_round: Duration::ZERO,
             logged_at: None,
             is_stopping: false,
@@ -84,14 +89,15 @@ impl<H: Host> BackupWriter<H> {
 
     pub(crate) async fn run(&mut self) {
         loop {
-            self.record_use().await;
+            self.save_location_use().await;
             let member = &self.session.member;
             if member.now < self.next_round && !self.is_stopping {
                 self.wait(self.next_round - member.now).await;
             } else if member.role == MemberRole::Leader && !self.is_stopping {
                 self.lead().await;
-            } else if self.uploader.skip_check() {
+            } else if self.uploader.has_position() {
                 // The next leader may stop before its first upload, so upload the rest.
+                self.uploader.skip_check();
                 if let Err(error) = self.upload().await {
                     tracing::warn!(%error, "could not back up the last writes");
                 }
@@ -145,22 +151,24 @@ impl<H: Host> BackupWriter<H> {
         }
     }
 
-    async fn record_use(&mut self) {
+    async fn save_location_use(&mut self) {
         let member = &self.session.member;
         let seen = self.takeover.seen_timeline.or(self.uploader.seen_timeline);
         let location_use = LocationUse::of(member, self.config.location_hash, seen);
         let is_used = matches!(location_use, LocationUse::Used(_));
         self.session.progress.notice.location = if is_used { self.config.location_hash } else { 0 };
-        let is_retry = self.record_failure.as_ref().is_some_and(|(_, at)| member.now >= *at);
+        let failure = self.location_use_failure.as_ref();
+        let is_retry = failure.is_some_and(|failure| member.now >= failure.retry_at);
         if location_use != member.location_use || is_retry {
             let result = self.session.call(async |host| host.record_use(location_use).await).await;
-            let retry = self.session.member.now + self.config.retry_pause.0;
-            self.record_failure = result.err().map(|error| (error.to_string(), retry));
+            let retry_at = self.session.member.now + self.config.retry_pause.0;
+            self.location_use_failure =
+                result.err().map(|error| SaveFailure { error: error.to_string(), retry_at });
         }
     }
 
-    fn record_error(&self) -> Option<String> {
-        self.record_failure.as_ref().map(|(error, _)| error.clone())
+    fn location_use_error(&self) -> Option<String> {
+        self.location_use_failure.as_ref().map(|failure| failure.error.clone())
     }
 
     fn withdraw_confirmation(&mut self) {
@@ -172,7 +180,7 @@ impl<H: Host> BackupWriter<H> {
 
     /// A follower reports only whether it could continue the leader's backup.
     async fn follow(&mut self) {
-        let error = self.takeover.error().map(str::to_owned).or(self.record_error());
+        let error = self.takeover.error().map(str::to_owned).or(self.location_use_error());
         let Session { member, progress, .. } = &mut self.session;
         progress.error = error.unwrap_or_default();
         // Other leaders may cause gaps.
@@ -210,35 +218,46 @@ impl<H: Host> BackupWriter<H> {
             progress.confirmation = Confirmation::Pending(member.now);
         }
         self.takeover = TakeoverCheck::new(self.config);
-        self.uploader.check_quickly(&mut self.session).await;
-        let mut result = self.upload().await;
-        self.session.progress.notice.upload_request = self.uploader.delegation.request;
-        let awaits_upload = matches!(result, Err(BackupError::AwaitsUpload));
-        if awaits_upload {
-            self.uploader.write_heartbeat(&mut self.session).await;
-        } else if result.is_ok() {
-            result = self.update_gaps().await;
-        }
+        let mut result = self.upload_as_leader().await;
         // A changed key file stops nothing, so that putting the old key back is enough.
         let key_check = self.session.call(async |host| host.check_key().await).await;
-        let now = self.session.member.now;
-        self.next_round = now + self.config.upload_interval;
+        self.next_round = self.session.member.now + self.config.upload_interval;
         let job = self.choose_job(result.is_err());
         if result.is_ok() {
             self.report_gaps();
         }
         // The wait is short, and part of a change of the leader. But it ends no earlier failure.
-        if awaits_upload && self.session.progress.error.is_empty() {
+        if matches!(result, Err(BackupError::AwaitsUpload))
+            && self.session.progress.error.is_empty()
+        {
             result = Ok(());
         }
-        let unlisted = self.uploader.unlisted.map(BackupError::Unlisted);
-        let error = result.and(key_check).err().or(unlisted).as_ref().map(BackupError::to_string);
-        let error = error.or(self.uploader.heartbeat.error()).or(self.record_error());
-        self.report(error.or(self.session.schedule.error(now)));
+        self.report(self.first_error(result.and(key_check).err()));
         if let Some((job, work)) = job {
             let timeline = self.uploader.timeline();
             self.session.call(async |host| host.start_job(job, timeline, work).await).await;
         }
+    }
+
+    /// The part of a round that sends requests to the store.
+    async fn upload_as_leader(&mut self) -> Result<(), BackupError> {
+        self.uploader.check_quickly(&mut self.session).await;
+        let result = self.upload().await;
+        self.session.progress.notice.upload_request = self.uploader.delegation.request;
+        if matches!(result, Err(BackupError::AwaitsUpload)) {
+            self.uploader.write_heartbeat(&mut self.session).await;
+        }
+        result?;
+        self.update_gaps().await
+    }
+
+    /// The error of this round, or else one that lasts from an earlier round or a job.
+    fn first_error(&self, round_error: Option<BackupError>) -> Option<String> {
+        if let Some(error) = round_error.or(self.uploader.unlisted.map(BackupError::Unlisted)) {
+            return Some(error.to_string());
+        }
+        let job_error = self.session.schedule.error(self.session.member.now);
+        self.uploader.heartbeat.error().or(self.location_use_error()).or(job_error)
     }
 
     /// Steps 1 and 2 of a round.
@@ -263,12 +282,13 @@ impl<H: Host> BackupWriter<H> {
             if self.uploader.follow_timeline(&self.session.member)? {
                 self.leave_folder();
             }
-            if let Some(fork_index) = self.uploader.check(&mut self.session, began).await? {
-                self.leave_folder();
-                self.uploader.branch(&mut self.session, fork_index).await?;
-            }
-            if self.uploader.has_passed_check() {
-                return Ok(());
+            match self.uploader.check(&mut self.session, began).await? {
+                CheckOutcome::Passed => return Ok(()),
+                CheckOutcome::LeftTimeline => {}
+                CheckOutcome::Fork(index) => {
+                    self.leave_folder();
+                    self.uploader.branch(&mut self.session, index).await?;
+                }
             }
         }
     }

@@ -49,8 +49,14 @@ pub(super) struct BackupProgress {
     /// The notice at the last tick.
     notice: BackupNotice,
     leader_location: Option<u64>,
-    /// The term of the leader that asks this member to upload, and the index in its request.
-    upload_request: Option<(u64, u64)>,
+    upload_request: Option<ReceivedRequest>,
+}
+
+/// An [`UploadRequest`], which is valid only during the term of its leader.
+#[derive(Clone, Copy, Debug)]
+struct ReceivedRequest {
+    term: u64,
+    index: u64,
 }
 
 impl Consensus {
@@ -62,11 +68,11 @@ impl Consensus {
 
     /// What the other members have said about the backup.
     pub fn backup_peers(&self) -> BackupPeers {
-        let request = self.backup.upload_request.filter(|(term, _)| *term == self.raft.term());
+        let request = self.backup.upload_request.filter(|request| request.term == self.raft.term());
         BackupPeers {
             voters: self.voters().filter(|voter| *voter != self.member).count(),
             leader_location: self.backup.leader_location,
-            upload_request: request.map(|(_, index)| index),
+            upload_request: request.map(|request| request.index),
         }
     }
 
@@ -101,7 +107,8 @@ impl Consensus {
     pub(super) fn receive_backup_notice(&mut self, from: u64, location: u64, index: u64) {
         self.backup.leader_location = Some(location);
         if self.raft.leader() == Some(from) {
-            self.backup.upload_request = (index > 0).then_some((self.raft.term(), index));
+            self.backup.upload_request =
+                (index > 0).then_some(ReceivedRequest { term: self.raft.term(), index });
         }
     }
 }

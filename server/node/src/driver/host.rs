@@ -9,7 +9,8 @@ use quorate_driver::{
 };
 use quorate_log::ReserveState;
 use quorate_member::{
-    Committed, Effect, Halt, Input, LogRequest, Member, Now, Purged, Resources, Space, StateMachine,
+    BackupNotice, Committed, Effect, Halt, Input, LogRequest, Member, Now, Purged, Resources,
+    Space, StateMachine,
 };
 use quorate_store::ValueAt;
 use quorate_store::command::LOGOUT_FORMAT;
@@ -112,7 +113,7 @@ impl Host for Server<'_> {
         self.parts.backups.uploaded()
     }
 
-    fn backup_notice(&self) -> quorate_member::BackupNotice {
+    fn backup_notice(&self) -> BackupNotice {
         self.parts.backups.notice()
     }
 

@@ -11,8 +11,8 @@ use quorate_driver::{
 };
 use quorate_log::{Disk as _, ReserveState, segment_name};
 use quorate_member::{
-    Committed, Effect, Halt, Input, LiveValue, LogRequest, Member, Now, Purged, Quarantine,
-    Resources, Space, StateMachine,
+    BackupNotice, Committed, Effect, Halt, Input, LiveValue, LogRequest, Member, Now, Purged,
+    Quarantine, Resources, Space, StateMachine,
 };
 use quorate_store::{ValueAt, ValueError, Values};
 
@@ -163,7 +163,7 @@ impl Host for SimHost<'_> {
         self.member.backlog.as_ref().map(|_| self.member.uploaded.get())
     }
 
-    fn backup_notice(&self) -> quorate_member::BackupNotice {
+    fn backup_notice(&self) -> BackupNotice {
         self.member.backup_notice.get()
     }
 
