@@ -56,6 +56,8 @@ pub(super) struct Bucket {
     pub(super) record_writes: u64,
     /// The folders that were created in a directory. They stay without objects.
     directories: BTreeSet<String>,
+    /// Every write of a part of a full copy fails.
+    pub(super) refuses_parts: bool,
     /// The members see an empty mount point instead of that directory.
     pub(super) is_unmounted: bool,
     pub(super) injected_faults: u64,
@@ -101,6 +103,7 @@ impl Bucket {
             refuses_records: false,
             record_writes: 0,
             directories: BTreeSet::new(),
+            refuses_parts: false,
             is_unmounted: false,
             injected_faults: 0,
             late_writes: 0,
@@ -215,6 +218,9 @@ impl Bucket {
             }
             Request::Put(name, _) if self.refuses_records && name.ends_with("/record") => {
                 return Err(store_error("too many versions"));
+            }
+            Request::Put(name, _) if self.refuses_parts && name.contains("parts/") => {
+                return Err(store_error("timed out"));
             }
             Request::Put(name, content) => self.put(name, content, sender),
             Request::ListFolders(folder) => {

@@ -48,10 +48,12 @@ impl BackupWorld {
             self.wipe(cluster);
             self.await_silence();
             cluster = self.found_cluster(&mut succession);
-            // Otherwise it may be lost before its first full copy.
             if self.rng.one_in(2) {
                 self.settle();
                 self.check_heartbeats();
+            } else {
+                // It may be lost before its first full copy.
+                self.bucket.borrow_mut().refuses_parts = !self.rng.one_in(4);
             }
         }
         self.settle();
@@ -116,6 +118,7 @@ impl BackupWorld {
     }
 
     fn settle(&mut self) {
+        self.bucket.borrow_mut().refuses_parts = false;
         self.bucket.borrow_mut().faults = StoreFaults::default();
         self.catch_up();
         self.audit(1);

@@ -7,8 +7,14 @@ use quorate_sim::{
 /// BACKUP-4, BACKUP-5, BACKUP-6, BACKUP-7, BACKUP-8, BACKUP-9, BACKUP-10, BACKUP-11
 #[test]
 fn every_promised_moment_is_restored_despite_faults() {
-    // The last seed is the first in which a restore is refused.
-    let runs: Vec<_> = (0..80).chain([153]).map(|seed| backup(seed, Trace::Silent)).collect();
+    let mut runs: Vec<_> = (0..80).map(|seed| backup(seed, Trace::Silent)).collect();
+    // Few runs have a restore that is refused.
+    for seed in 80..400 {
+        if runs.iter().any(|run| run.refused_restores > 0) {
+            break;
+        }
+        runs.push(backup(seed, Trace::Silent));
+    }
     let check = |event: &str, count: fn(&BackupStats) -> u64| {
         assert!(runs.iter().any(|run| count(run) > 0), "no run has {event}");
     };
