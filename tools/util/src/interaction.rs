@@ -15,7 +15,7 @@ use quorate_rescue::{Options, RescueReport, RescueStatus};
 use serde_json::{Value, json};
 
 use crate::output::{
-    Done, MissingDataDir, NoPlan, Result, note, print, print_lines, print_no_command,
+    Done, MissingDataDir, NoPlan, Result, note, print, print_lines, print_failure_line,
 };
 
 #[derive(Args, Clone, Debug, Default, Eq, PartialEq)]
@@ -114,7 +114,7 @@ impl Interaction {
     /// Gives a refusal or an error the form that scripts expect on standard output.
     pub(crate) fn finish(&self, done: Done) -> Done {
         if matches!(done, Ok(false)) && !self.is_json() {
-            print_no_command();
+            print_failure_line();
         }
         let Err(error) = done else { return done };
         if self.is_json() {

@@ -47,7 +47,7 @@ pub fn finish(done: Done) -> ExitCode {
             note(&error);
             // After the error, so that it is also the last line with `2>&1`.
             if error.is::<NoPlan>() {
-                print_no_command();
+                print_failure_line();
             }
             // As for any other missing argument.
             if error.is::<MissingDataDir>() { ExitCode::from(2) } else { ExitCode::FAILURE }
@@ -57,10 +57,10 @@ pub fn finish(done: Done) -> ExitCode {
 
 /// Ends the output of a restore or a rescue that has failed. Scripts may pass its last line to a
 /// shell, which must neither run the prose of an error, nor succeed on empty input.
-pub(crate) fn print_no_command() {
+pub(crate) fn print_failure_line() {
     if !io::stdout().is_terminal() {
         // The command fails anyway.
-        let _ = print("There is no command to run.");
+        let _ = print("The command did not succeed.");
     }
 }
 

@@ -126,7 +126,7 @@ fn the_last_line_of_a_refusal_or_an_error_fails_in_a_shell() {
             let script = format!("quorate {command} --data-dir=$DIR > plan {redirection}");
             run(&mut shell(&member, &script)).failure();
             let last_line = run(&mut shell(&member, "tail -n 1 plan")).success();
-            assert_eq!(last_line.trim(), "There is no command to run.", "{script}");
+            assert_eq!(last_line.trim(), "The command did not succeed.", "{script}");
         }
     }
 }

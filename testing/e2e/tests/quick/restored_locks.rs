@@ -56,7 +56,7 @@ fn the_last_line_of_a_refused_plan_has_no_name_of_a_key() {
     wait_for_backup(location.path(), 3);
     let refusal = plan(&member, &["--at=2"]).failure();
     assert!(refusal.contains("$(reboot)"), "{refusal}");
-    assert_eq!(refusal.lines().last(), Some("There is no command to run."));
+    assert_eq!(refusal.lines().last(), Some("The command did not succeed."));
 }
 
 #[test]
