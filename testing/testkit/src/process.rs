@@ -108,7 +108,8 @@ impl Output {
     /// Asserts that the exit code is 1, and that `error` occurs once, in the last line.
     #[track_caller]
     pub fn assert_refusal(self, error: &str) {
-        let last_line = self.text.lines().last().unwrap_or_default();
+        let text = self.text.trim_end_matches("The command did not succeed.\n");
+        let last_line = text.lines().last().unwrap_or_default();
         let is_stated_once = last_line.contains(error) && self.text.matches(error).count() == 1;
         assert!(self.code == Some(1) && is_stated_once, "{self:?}");
     }

@@ -384,7 +384,7 @@ fn static_members_restore_their_own_backup_location_to_the_same_revision() {
         restore
     };
     let refusal = run(&mut restore(&members[0])).failure();
-    let bump = refusal.split_whitespace().last().unwrap();
+    let bump = refusal.split_whitespace().rfind(|word| word.starts_with("--bump")).unwrap();
     for member in &members {
         run(restore(member).arg(bump)).success();
     }

@@ -152,8 +152,8 @@ fn two_empty_servers_form_no_cluster_and_one_command_recovers_the_third() {
     wait_for_reason(&servers[0], &format!("no response from 127.0.0.1:{}", servers[2].peer.number));
     servers[2].restart();
     wait_for_reason(&servers[1], "q-2's cluster has no quorum");
-    wait_until("the reason in a client's error", || {
-        let output = servers[1].ctl(&["--command-timeout=1s", "get", "key"]);
+    wait_until("the reason in the status", || {
+        let output = servers[1].ctl(&["--command-timeout=1s", "status"]);
         output.failure().contains("q-2's cluster has no quorum")
     });
     let command = "quorate rescue --data-dir=";

@@ -103,7 +103,8 @@ fn a_key_is_read_from_it_only_with_the_right_key_file() {
         let mut get = program("quoratectl");
         get.args(["get", UNDONE_KEY, "--from-backup=encrypted-backup"])
             .current_dir(sample.path(""));
-        run(&mut get).assert_refusal("the backup is encrypted");
+        let refusal = run(&mut get).failure();
+        assert!(refusal.starts_with("Error: the backup is encrypted"), "{refusal}");
         assert!(run(get.arg("--backup-key-file=backup.key")).success().contains(UNDONE_KEY));
     }
 }
