@@ -145,7 +145,9 @@ pub(crate) fn while_writing<T>(create: impl FnOnce() -> T) -> T {
     state().phase = Phase::Writing;
     let result = create();
     let mut state = state();
-    if let (Phase::Writing, Some(signal)) = (state.phase, state.first_signal) {
+    if matches!(state.phase, Phase::Writing)
+        && let Some(signal) = state.first_signal
+    {
         exit("cancelled: no data directory was created", signal.number);
     }
     state.phase = Phase::Finishing;

@@ -55,7 +55,9 @@ impl Listing {
         let mut lines = Vec::new();
         for ListedTimeline { id, state, catalog, warning } in &self.timelines {
             let heading = format!("timeline {id}{}", state.remark());
-            if let (TimelineState::Unreadable { .. }, Some(error)) = (state, warning) {
+            if matches!(state, TimelineState::Unreadable { .. })
+                && let Some(error) = warning
+            {
                 lines.push(format!("{heading} {error}"));
                 continue;
             }
