@@ -15,7 +15,7 @@ use quorate_rescue::{Options, RescueReport, RescueStatus};
 use serde_json::{Value, json};
 
 use crate::output::{
-    Done, MissingDataDir, NoPlan, Result, note, print, print_lines, print_failure_line,
+    Done, MissingDataDir, NoPlan, Result, note, print, print_failure_line, print_lines,
 };
 
 #[derive(Args, Clone, Debug, Default, Eq, PartialEq)]

@@ -73,7 +73,7 @@ fn a_copy_of_a_member_is_safe_unless_it_is_damaged_or_has_diverged() {
     let data = "cluster/127.0.0.1.data";
     cluster.shell(&format!("cp -r {data} common; cp -r backup common-backup")).success();
     cluster.start_all();
-    cluster.put("key", "only on the fork");
+    cluster.put("key", "forked");
     cluster.kill_all();
     cluster.shell(&format!("mv {data} fork; cp -r common {data}")).success();
     cluster.shell("rm -r backup; mv common-backup backup").success();
