@@ -202,7 +202,6 @@ mod tests {
             Frame::Memory(1),
             Frame::Fingerprint(1),
             Frame::BackedUp(1),
-            Frame::BackupNotice(1, 2),
             Frame::LastEntry(1, 2),
             Frame::ExceededLimits(1, exceeded(true, false)),
             Frame::ExceededLimits(1, exceeded(false, true)),
@@ -215,6 +214,7 @@ mod tests {
                 2,
                 Health { tolerated_failures: 3, faults: vec![VoterFault::Behind(4)] },
             ),
+            Frame::BackupNotice(1, 2),
         ];
         // A member drops a frame of an unknown kind.
         quorate_encodings::check(PROTOCOL, "frames", |section| {
