@@ -180,9 +180,8 @@ impl<H: Host> BackupWriter<H> {
 
     /// A follower reports only whether it could continue the leader's backup.
     async fn follow(&mut self) {
-        let error = self.takeover.error().map(str::to_owned).or(self.location_use_error());
+        self.report_takeover();
         let Session { member, progress, .. } = &mut self.session;
-        progress.error = error.unwrap_or_default();
         // Other leaders may cause gaps.
         self.gaps = GapTracker::default();
         self.uploader.delegation = Delegation::default();
@@ -198,6 +197,12 @@ impl<H: Host> BackupWriter<H> {
         progress.busy_since = Some(member.now);
         self.takeover.run(&mut self.session).await;
         self.session.progress.busy_since = None;
+        self.report_takeover();
+    }
+
+    fn report_takeover(&mut self) {
+        let error = self.takeover.error().map(str::to_owned).or(self.location_use_error());
+        self.session.progress.error = error.unwrap_or_default();
     }
 
     /// Uploads the entries that the leader lacks (BACKUP-22).
