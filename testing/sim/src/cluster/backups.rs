@@ -97,7 +97,7 @@ impl Cluster {
         self.rest_for(6_000);
         let leader = self.await_leader();
         self.add_member(leader, NEWCOMER, Role::Joining);
-        self.wait("a state", |cluster| cluster.applied(NEWCOMER) > Some(0));
+        self.wait("its vote", |cluster| cluster.ledger.state().membership().voters().count() == 4);
         for _ in 0..100 {
             let leader = self.await_leader();
             if leader == NEWCOMER {

@@ -60,7 +60,7 @@ fn the_backup_of_a_cluster_with_faults_is_restored() {
     assert!(runs.iter().any(|run| run.replaced_copies > 0));
 }
 
-/// BACKUP-22
+/// A follower uploads the entries that it lacks (BACKUP-22).
 #[test]
 fn a_leader_that_has_just_received_its_state_leaves_no_gap() {
     for seed in 0..8 {
