@@ -241,7 +241,7 @@ fn check_states(one: &History, other: &History) -> Comparison {
     answer
 }
 
-/// PAST-1, PAST-2
+/// The logs are the truth, which a comparison cannot see (PAST-1, PAST-2).
 #[test]
 fn all_pairs_of_small_histories_compare_as_their_logs_do() {
     let histories = histories(4);

@@ -147,7 +147,7 @@ fn a_leader_continues_beside_an_unreadable_folder_but_does_not_begin_there() {
     }
 }
 
-/// BACKUP-5, BACKUP-6
+/// An unreadable copy must not stop the expiry, or shorten the retention (BACKUP-5, BACKUP-6).
 #[test]
 fn archived_copies_expire_with_a_margin_of_one_interval() {
     // The copies have the times 50, 150 and 250, and the first two are archived.

@@ -123,7 +123,7 @@ fn a_cluster_shares_its_backup_location_with_a_clone_or_a_trial_restore() {
     assert_reached(shared_backup_location, 40, &decisions);
 }
 
-/// FORK-1, FORK-3
+/// After a compaction, only the epochs show the fork (FORK-1, FORK-3).
 #[test]
 fn the_compacted_state_of_a_rolled_back_majority_never_replaces_the_last_copy() {
     let decisions = ["stops for a state", "installs an unproven state"];
