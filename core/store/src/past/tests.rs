@@ -199,8 +199,8 @@ fn common_entries(one: &History, other: &History) -> Option<usize> {
 }
 
 /// Checks an answer about two histories of one log, which have `common` entries in common.
-fn is_true(answer: Comparison, one: &History, other: &History, common: usize) -> bool {
-    match answer {
+fn is_true(comparison: Comparison, one: &History, other: &History, common: usize) -> bool {
+    match comparison {
         Comparison::Equal => !one.has_command_from(common) && !other.has_command_from(common),
         Comparison::Prefix => !one.has_command_from(common),
         Comparison::Extends => !other.has_command_from(common),
@@ -213,32 +213,32 @@ fn is_true(answer: Comparison, one: &History, other: &History, common: usize) ->
     }
 }
 
-fn mirrored(answer: Comparison) -> Comparison {
-    match answer {
+fn mirrored(comparison: Comparison) -> Comparison {
+    match comparison {
         Comparison::Prefix => Comparison::Extends,
         Comparison::Extends => Comparison::Prefix,
         Comparison::Equal
         | Comparison::DivergesAt(_)
         | Comparison::Separate
-        | Comparison::Unknown => answer,
+        | Comparison::Unknown => comparison,
     }
 }
 
 fn check_states(one: &History, other: &History) -> Comparison {
-    let answer = one.compare(other);
-    let case = (&one.steps, &other.steps, answer);
-    assert_eq!(other.compare(one), mirrored(answer), "{case:?}");
+    let comparison = one.compare(other);
+    let case = (&one.steps, &other.steps, comparison);
+    assert_eq!(other.compare(one), mirrored(comparison), "{case:?}");
     if one.origin() != other.origin() {
-        assert_eq!(answer, Comparison::Separate, "{case:?}");
-        return answer;
+        assert_eq!(comparison, Comparison::Separate, "{case:?}");
+        return comparison;
     }
-    let Some(common) = common_entries(one, other) else { return answer };
-    assert!(is_true(answer, one, other, common), "PAST-1: {case:?}");
+    let Some(common) = common_entries(one, other) else { return comparison };
+    assert!(is_true(comparison, one, other, common), "PAST-1: {case:?}");
     let may_be_unknown = one.has_forgotten(other) || other.has_forgotten(one);
-    assert!(answer != Comparison::Unknown || may_be_unknown, "PAST-2: {case:?}");
+    assert!(comparison != Comparison::Unknown || may_be_unknown, "PAST-2: {case:?}");
     assert!(common < one.log.len() || !other.lacks_write_of(one), "{case:?}");
     assert!(common < other.log.len() || !one.lacks_write_of(other), "{case:?}");
-    answer
+    comparison
 }
 
 /// The logs are the truth, which a comparison cannot see (PAST-1, PAST-2).
@@ -264,16 +264,16 @@ fn the_last_epoch_alone_never_gives_a_wrong_answer() {
     for one in &histories {
         let upload = Ancestry::from(one.state.ancestry().epochs.last());
         for other in &histories {
-            let answer = upload.compare(other.state.ancestry());
-            let case = (&one.steps, &other.steps, answer);
+            let comparison = upload.compare(other.state.ancestry());
+            let case = (&one.steps, &other.steps, comparison);
             if one.origin() != other.origin() {
-                assert!(!answer.is_same_log(), "{case:?}");
+                assert!(!comparison.is_same_log(), "{case:?}");
             } else if let Some(common) = common_entries(one, other) {
-                assert!(is_true(answer, one, other, common), "{case:?}");
+                assert!(is_true(comparison, one, other, common), "{case:?}");
                 let last_index = upload.epochs.last().last_index;
                 let is_ahead = last_index > other.state.ancestry().epochs.last().last_index;
                 let may_be_unknown = last_index == 0 || is_ahead || other.has_forgotten(one);
-                assert!(answer != Comparison::Unknown || may_be_unknown, "{case:?}");
+                assert!(comparison != Comparison::Unknown || may_be_unknown, "{case:?}");
             }
         }
     }

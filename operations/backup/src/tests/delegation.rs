@@ -13,7 +13,7 @@ fn new_leader() -> (Source, Process) {
     (source, process)
 }
 
-fn asked_follower(index: u64) -> Process {
+fn follower_with_request(index: u64) -> Process {
     let mut process = leader();
     process.role = MemberRole::Follower;
     process.peers.upload_request = Some(index);
@@ -31,7 +31,7 @@ fn a_follower_uploads_what_the_leader_lacks() {
     assert_eq!(process.round(&source, &mut timeline), "");
     let request = process.writer.progress().notice.upload_request.unwrap();
     assert_eq!(request.index, source.uploaded);
-    asked_follower(request.index).round(&source, &mut timeline);
+    follower_with_request(request.index).round(&source, &mut timeline);
 
     source.write_up_to(36, 0);
     assert_eq!(process.round(&source, &mut timeline), "");
@@ -64,7 +64,7 @@ fn a_leader_shows_at_once_that_it_runs_while_it_waits() {
 #[test]
 fn a_follower_ignores_a_request_for_another_location() {
     let (source, _) = new_leader();
-    let mut follower = asked_follower(source.uploaded);
+    let mut follower = follower_with_request(source.uploaded);
     follower.peers.leader_location = Some(WriterConfig::default().location_hash + 1);
     follower.round(&source, &mut Timeline::new(FIRST));
     assert_eq!(source.catalog().last_index(), source.uploaded);
@@ -73,6 +73,6 @@ fn a_follower_ignores_a_request_for_another_location() {
 #[test]
 fn a_follower_begins_no_backup_in_an_empty_location() {
     let source = one_write();
-    asked_follower(2).round(&source, &mut Timeline::new(FIRST));
+    follower_with_request(2).round(&source, &mut Timeline::new(FIRST));
     assert!(source.store.0.borrow().is_empty());
 }

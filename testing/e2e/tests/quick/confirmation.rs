@@ -53,7 +53,7 @@ impl Terminal {
     }
 
     /// Types a line, and returns whether the script then succeeds.
-    fn answer(&mut self, line: &str) -> bool {
+    fn enter_line(&mut self, line: &str) -> bool {
         writeln!(self.device, "{line}").expect("the terminal is open");
         self.finish()
     }
@@ -96,13 +96,13 @@ fn a_terminal_is_asked_and_the_answer_applies_to_the_time_of_the_plan() {
         Terminal::run(&member, &format!("quorate restore --data-dir=$DIR --at={revision}"));
     assert!(terminal.read_question(), "{}", terminal.screen);
     assert!(terminal.screen.contains("keys under \"/app/\": 1 changed back"));
-    assert!(!terminal.answer("n"));
+    assert!(!terminal.enter_line("n"));
     assert_eq!(member.get("/app/key").as_deref(), Some("bad"));
 
     let mut terminal = Terminal::run(&member, "quorate restore --data-dir=$DIR --at=1ms");
     assert!(terminal.read_question(), "{}", terminal.screen);
     wait_for_backup(location.path(), member.put("/app/late", "after the plan"));
-    assert!(terminal.answer("y"), "{}", terminal.screen);
+    assert!(terminal.enter_line("y"), "{}", terminal.screen);
     assert!(terminal.screen.contains("key \"/app/late\": deleted"), "{}", terminal.screen);
     assert_eq!(member.get("/app/late"), None);
 }
